@@ -1,4 +1,4 @@
-//! A keeper's reports: on one channel to each monitor, or as HTTP requests if an older monitor or a proxy opens none.
+//! A keeper's reports: on one channel to each monitor, or as HTTP requests if a proxy opens none.
 
 use crate::answer::RawAnswer;
 use crate::transport::{CallLimit, ClientCall, NoAnswer};

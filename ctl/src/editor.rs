@@ -27,10 +27,7 @@ pub fn write(text: &str) -> Result<PathBuf, CommandFailure> {
 pub fn read(path: &Path) -> Result<String, CommandFailure> {
     let bytes = program::input::read(path)
         .map_err(|error| CommandFailure::new(CommandExit::Internal, "edit", error.to_string()))?;
-    String::from_utf8(bytes).map_err(|_| {
-        let message = "the text is not UTF-8: save it in that encoding";
-        CommandFailure::bad_value(message)
-    })
+    Ok(program::input::exact_text(&bytes).map_err(CommandFailure::bad_value)?.into_owned())
 }
 
 /// An error is ignored: a remaining copy does no harm.
@@ -54,7 +51,6 @@ pub async fn open(path: &Path) -> Result<(), CommandFailure> {
 
 /// The lines that are neither empty nor comments, with their numbers.
 pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    // Some editors write a byte-order mark.
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = text.lines().map(str::trim);
     (1..).zip(lines).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }

@@ -115,6 +115,9 @@ fn at_risk(prediction: &Prediction) -> Option<String> {
             "{primary} would lack at least {} that may have been acknowledged",
             text::bytes(bytes)
         )),
+        (Some(0), None) => Some(
+            "no node is promoted without proof that it has all commits; `pgtandem failover --allow-data-loss` would lose any that were acknowledged since the latest reports".to_owned(),
+        ),
         (Some(bytes), None) => Some(format!(
             "no node is promoted without proof that it has all commits; `pgtandem failover --allow-data-loss` would lose at least {} that may have been acknowledged, by the latest reports",
             text::bytes(bytes)

@@ -190,7 +190,6 @@ async fn what_if_nodes_died() {
     let arguments = ["explain", "--if-dies", "node1,node3", "--monitor", &url, "--json"];
     let output = pgtandem(&arguments).await;
     assert_eq!((code(&output), json_of(&output)), (0, prediction("would_take_writes")));
-    // An older monitor omits the field, and nothing is printed about it.
     let output = pgtandem(&["explain", "--if-dies", "node2", "--monitor", &url, "--json"]).await;
     assert_eq!((code(&output), &json_of(&output)["reason"]), (8, &json!("no_prediction")));
 }

@@ -125,6 +125,10 @@ fn explain_sync(record: &GroupRecord) -> String {
     let present = record.confirmed_spec().map(|spec| awaited(record, spec));
     let present = present.unwrap_or_else(|| "nothing yet".to_owned());
     match record.newest_spec() {
+        // The confirmed spec is that of a former primary.
+        Some(first) if first.epoch == record.epoch && !record.has_taken_writes() => {
+            format!("commits will wait for {}", awaited(record, first))
+        }
         Some(pending) if !record.is_sync_settled() => format!(
             "commits wait for {present}; a change to {} is in progress",
             record.describe_spec(pending)

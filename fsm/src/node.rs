@@ -27,6 +27,7 @@ pub mod sites;
 pub mod standby;
 pub mod standstill;
 mod step;
+pub mod stored_right;
 mod strays;
 mod upgrade;
 pub mod view;

@@ -177,10 +177,6 @@ fn the_reason_to_stay_at_the_primary_is_shown() {
         why(&maintenance),
         format!("{name} is in maintenance; `pgtandem maintenance off {name}` ends that")
     );
-    let old = why(&|world| report(world, upstream).cascades = false);
-    assert_eq!(old, format!("the keeper of {name} does not support cascading; upgrade it"));
-    let old = why(&|world| report(world, node).cascades = false);
-    assert_eq!(old, format!("the keeper of {own} does not support cascading; upgrade it"));
     let answer = |id, value: &str| text_of(ask(&world, &upstream_setting(&world, id, value)));
     assert!(
         answer(node, &primary_name).contains(&format!("{primary_name} is the primary, so {own}"))
@@ -244,8 +240,6 @@ fn back_to_the_primary_at_once() {
     reattached(comes_back(|world, [_, upstream, ..]| {
         report(world, upstream).data = DataState::Empty;
     }));
-    reattached(comes_back(|world, [_, upstream, ..]| report(world, upstream).cascades = false));
-    reattached(comes_back(|world, [_, _, node, _]| report(world, node).cascades = false));
     reattached(comes_back(|world, [_, _, node, _]| report(world, node).needs_primary = true));
     reattached(comes_back(|world, [_, upstream, ..]| {
         world.monitor.record_mut().nodes.get_mut(&upstream).unwrap().dropping = true;

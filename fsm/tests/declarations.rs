@@ -63,10 +63,6 @@ fn file(world: &SimWorld, text: &str) -> ClusterDeclaration {
 /// Also checks that the dry run predicts the answer.
 #[expect(clippy::panic_in_result_fn, reason = "the error is the answer under test")]
 fn send(world: &mut SimWorld, text: &str, revert: bool) -> Result<ClusterDifference, ApiError> {
-    // Simulated keepers do not report that they support access rules.
-    for evidence in world.monitor.view.change().nodes.values_mut() {
-        evidence.report.as_mut().unwrap().readiness.get_or_insert_default();
-    }
     let [dry, real] = [true, false].map(|dry_run| {
         let request =
             DeclarationRequest { declaration: file(world, text), former: None, revert, dry_run };

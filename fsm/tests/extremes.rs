@@ -149,7 +149,7 @@ proptest! {
         let (record, now) = (&world.monitor.record, world.monitor_now());
         let process = KeeperProcess { id: "k".to_owned(), start: 2, since: 3, after: None };
         let identity = if known { record.identity_of(*from) } else { None };
-        let asked = JoinRequest { identity, process: Some(process), ..request(9) };
+        let asked = JoinRequest { identity, process, ..request(9) };
         let Some(asked) = changed(&asked, &changes) else { return Ok(()) };
         drop(admit(&world.monitor.snapshot(now), &asked, AddressOccupant::Nothing));
         let joined = join(record, &asked, "secret", at(now));

@@ -188,19 +188,14 @@ fn numbers_are_not_used_again() {
 fn process(id: &str, start: u64) -> JoinRequest {
     let process = KeeperProcess { id: id.to_owned(), start, since: 0, after: None };
     let unchanged = true;
-    JoinRequest {
-        identity: Some(identity("secret")),
-        process: Some(process),
-        unchanged,
-        ..request(1)
-    }
+    JoinRequest { identity: Some(identity("secret")), process, unchanged, ..request(1) }
 }
 
 /// The same machine, copied or moved to another address at the time `since`.
 fn elsewhere(id: &str, start: u64, since: u64) -> JoinRequest {
     let process = KeeperProcess { id: id.to_owned(), start, since, after: None };
     let (host, rest) = ("elsewhere".to_owned(), "elsewhere:6432".to_owned());
-    JoinRequest { host, rest, unchanged: false, process: Some(process), ..self::process(id, start) }
+    JoinRequest { host, rest, unchanged: false, process, ..self::process(id, start) }
 }
 
 /// Node 1, whose process "a" with the start number 5 reported at 10,000.
@@ -274,9 +269,9 @@ fn a_process_that_follows_another_on_its_host_is_accepted_at_once() {
     let group = running();
     let mut next = process("b", 6);
     assert_eq!(admits(&group, &next, AddressOccupant::Joining, 10_001), "busy");
-    next.process.as_mut().unwrap().after = Some("a".to_owned());
+    next.process.after = Some("a".to_owned());
     assert_eq!(admits(&group, &next, AddressOccupant::Joining, 10_001), "accepted");
-    next.process.as_mut().unwrap().after = Some("before a".to_owned());
+    next.process.after = Some("before a".to_owned());
     assert_eq!(admits(&group, &next, AddressOccupant::Joining, 10_001), "busy");
 }
 
@@ -309,16 +304,12 @@ fn only_the_accepted_process_reports() {
         is_superseded(&record.nodes[&NodeId(1)], &NodeReport::of_new_node(keeper))
     };
     assert!(!rejects(&old, "a") && rejects(&old, "b"));
-    assert!(!rejects(&record(), "b"), "a keeper that does not say which process it is");
     let next = process("b", 6);
     let error = join(&old, &next, "secret", at(1)).unwrap_err();
     assert_eq!(error.reason, "busy", "accepted since the monitor looked");
     let (new, back) = joined(&old, &JoinRequest { replaces: Some("a".to_owned()), ..next });
     assert!(rejects(&new, "a") && !rejects(&new, "b"));
     assert_eq!(back.decision.unwrap().events[0].rule, "restarted");
-    let downgraded =
-        JoinRequest { process: None, replaces: Some("b".to_owned()), ..process("", 0) };
-    assert!(!rejects(&joined(&new, &downgraded).0, "c"));
 }
 
 /// A monitor that was restored from a backup accepts the new address of a keeper that has moved since.

@@ -106,14 +106,6 @@ fn the_node_with_the_most_wal_leads() {
     assert!(problems.iter().all(|problem| problem.node.is_some()), "{problems:?}");
 }
 
-#[test]
-fn an_older_keeper_waits() {
-    let mut group = Followers::new(&[500]);
-    group.report(NodeId(1), |report| report.follows_archives = false);
-    group.settle();
-    assert_eq!(group.group().assignment(NodeId(1)).unwrap().goal, NodeGoal::Wait);
-}
-
 /// Its last node may have been dropped before.
 #[test]
 fn an_empty_node_creates_no_cluster() {

@@ -135,7 +135,7 @@ fn status_names_the_choice_of_a_pair() {
 #[test]
 fn status_warns_of_a_number_without_nodes() {
     let mut world = healthy(1);
-    world.monitor.record_mut().demands_standby = Some(true);
+    world.monitor.record_mut().demands_standby = true;
     let GroupSummary { level, text } = summary(&world);
     assert_eq!(level, SummaryLevel::Warn, "{text}");
     assert!(text.ends_with("`pgtandem set formation number-sync-standbys 0`"), "{text}");

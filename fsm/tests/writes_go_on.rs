@@ -155,7 +155,9 @@ fn a_record_of_an_earlier_release() {
     for (nodes, expected) in [(2, 0), (3, 1)] {
         let mut world = healthy(nodes);
         let mut stored = serde_json::to_value(&*world.monitor.record).unwrap();
-        stored.as_object_mut().unwrap().remove("demands_standby").unwrap();
+        for name in ["format", "demands_standby"] {
+            stored.as_object_mut().unwrap().remove(name).unwrap();
+        }
         *world.monitor.record_mut() = serde_json::from_value::<GroupRecord>(stored).unwrap();
         world.monitor.tampered = true;
         let all = standbys(&world);

@@ -153,43 +153,11 @@ impl fmt::Debug for HookTarget {
     }
 }
 
-/// Splits a command line into words. Quotes and backslashes work as in a POSIX shell. Returns `None` if a closing
-/// quote is missing.
+/// Splits a command line like a POSIX shell. Returns `None` if a closing quote is missing.
 fn words(line: &str) -> Option<Vec<String>> {
-    let mut words = Vec::new();
-    let mut word: Option<String> = None;
-    let mut characters = line.chars();
-    while let Some(next) = characters.next() {
-        match next {
-            '\'' => {
-                let word = word.get_or_insert_default();
-                quoted(&mut characters, word, '\'')?;
-            }
-            '"' => {
-                let word = word.get_or_insert_default();
-                quoted(&mut characters, word, '"')?;
-            }
-            '\\' => word.get_or_insert_default().push(characters.next()?),
-            blank if blank.is_whitespace() => words.extend(word.take()),
-            other => word.get_or_insert_default().push(other),
-        }
-    }
-    words.extend(word);
-    Some(words)
-}
-
-/// Reads up to the closing quote. Within double quotes, a backslash escapes `"` and `\`.
-fn quoted(characters: &mut std::str::Chars<'_>, word: &mut String, mark: char) -> Option<()> {
-    loop {
-        match characters.next()? {
-            next if next == mark => return Some(()),
-            '\\' if mark == '"' => match characters.next()? {
-                next @ ('"' | '\\' | '$' | '`') => word.push(next),
-                next => word.extend(['\\', next]),
-            },
-            next => word.push(next),
-        }
-    }
+    // A word such as `#ops` is an argument, not a comment. No argument can contain a zero byte.
+    let words = shlex::split(&line.replace('#', "\0"))?;
+    Some(words.iter().map(|word| word.replace('\0', "#")).collect())
 }
 
 #[cfg(test)]
@@ -228,6 +196,7 @@ mod tests {
             ["sh", "-c", r#"echo "$A" \n"#, "", "a b"]
         );
         assert_eq!(split(r#"x "a \" \\ \n""#), ["x", r#"a " \ \n"#]);
+        assert_eq!(split("notify #ops now"), ["notify", "#ops", "now"]);
         assert_eq!(words("x 'a"), None);
         assert_eq!(words("x \\"), None);
     }

@@ -8,7 +8,8 @@ use crate::hook::{Hook, HookTarget};
 use crate::notice::variables;
 use crate::outcome::{LONGEST_REASON, MOST_BYTES, RunOutcome, printable};
 use crate::web::WebSender;
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+use program::process_group::ProcessGroup;
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use serde_json::{Map, Value};
 use std::os::fd::OwnedFd;
 use std::process::{ExitStatus, Stdio};
@@ -62,18 +63,6 @@ pub async fn run(
     }
 }
 
-/// A process group that is killed when this is dropped.
-struct HookProcesses(Option<Pid>);
-
-impl Drop for HookProcesses {
-    fn drop(&mut self) {
-        if let Some(group) = self.0.take() {
-            // The group may have ended already.
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-    }
-}
-
 async fn execute(
     mut command: Command,
     about: (&Hook, &str),
@@ -87,9 +76,8 @@ async fn execute(
         Ok(child) => child,
         Err(error) => return RunOutcome::Failed(format!("it could not be started: {error}")),
     };
-    let pid = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-    let group = HookProcesses(pid);
-    let last = tokio::time::timeout(limit, attend(&mut child, pid, about, input)).await;
+    let group = ProcessGroup::of(&child);
+    let last = tokio::time::timeout(limit, attend(&mut child, group.id(), about, input)).await;
     // Kill the group before the process is reaped: until then its number cannot be reused.
     drop(group);
     let ended = tokio::time::timeout(LAST_WORDS, child.wait()).await;

@@ -136,7 +136,8 @@ pub struct KeeperAgent {
     standstill: Standstill,
     steady: ScopedValue<idle::SteadyServer>,
     /// Set from the start, as long as this may be a primary whose log has to be confirmed.
-    returning: Option<returning::PrimaryReturn>,
+    is_returning: bool,
+    log_ends: returning::LogEnds,
     /// Set while this is the primary, or no monitor has answered.
     keepers: Option<other_keepers::KeeperWatch>,
     started_at: Millis,
@@ -171,7 +172,8 @@ impl KeeperAgent {
             action: acting::CurrentAction::default(),
             standstill: Standstill::default(),
             steady: server.scopes().configuration.value(),
-            returning: Some(returning::PrimaryReturn::default()),
+            is_returning: true,
+            log_ends: returning::LogEnds::default(),
             keepers: None,
             started_at: clock::now(),
             claimed_at: Millis(0),
@@ -197,14 +199,14 @@ impl KeeperAgent {
     }
 
     async fn reconcile(&mut self) -> AgentEnd {
-        let is_marked = self.node.local().state().may_have_promised;
+        let is_marked = self.node.local().state().right.may_have_promised;
         self.channels.word.send_replace(OwnWord::starting(
             self.node.persisted(),
             is_marked,
             clock::now(),
         ));
         self.recall_later_epoch();
-        self.claim_lease(self.node.local().state().claimed);
+        self.claim_lease();
         loop {
             self.follow_attachment();
             self.accept_assignment();

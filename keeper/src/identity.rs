@@ -26,8 +26,6 @@ use tokio::time::timeout;
 const FILE: &str = "copy";
 /// The limit for a client's request and for the keeper's call to itself, both on the same host.
 const SHORT: Duration = Duration::from_millis(300);
-/// Enough for the head of an HTTP response.
-const HEAD: u64 = 4 << 10;
 
 static PROCESS: LazyLock<String> = LazyLock::new(|| format!("{:016x}", rand::random::<u64>()));
 static NODE: OnceLock<NodeIdentity> = OnceLock::new();
@@ -84,9 +82,9 @@ pub(super) fn begin(
 /// Identifies the state directory on this kernel, where only one process can hold its lock. Copies of it have another
 /// identifier.
 fn place_of(state_dir: &Path) -> Option<String> {
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let boot = Some(crate::clock::boot_id()).filter(|id| !id.is_empty())?;
     let directory = std::fs::metadata(state_dir).ok()?;
-    Some(format!("{} {}:{}", boot.trim(), directory.dev(), directory.ino()))
+    Some(format!("{boot} {}:{}", directory.dev(), directory.ino()))
 }
 
 /// Whether the node had another address when it last joined. It was moved, or it is a copy.
@@ -115,7 +113,7 @@ pub(super) async fn go_on_alone(
 ) -> Result<(), StateError> {
     let is_elsewhere =
         has_moved(state, &request.host, request.port) || leads_elsewhere(&request.rest).await;
-    if is_elsewhere && !state.claimed {
+    if is_elsewhere && !state.right.has_claimed() {
         tracing::warn!(
             "{} has moved: this primary starts only after the monitor has accepted it",
             request.name
@@ -123,8 +121,8 @@ pub(super) async fn go_on_alone(
     }
     // The monitor waits only for the leases that it has granted.
     let is_awaited = state.persisted.as_ref().is_some_and(PersistedState::is_replaced_after_lease);
-    if (is_elsewhere || is_awaited) && !state.claimed {
-        state.claimed = true;
+    if (is_elsewhere || is_awaited) && !state.right.has_claimed() {
+        state.right.claim();
         disk(|| store.save(state))?;
     }
     Ok(())
@@ -133,19 +131,13 @@ pub(super) async fn go_on_alone(
 /// Whether another process answers at the address of this keeper. No answer proves nothing: not every host can reach
 /// itself at its external address.
 async fn leads_elsewhere(rest: &str) -> bool {
-    let asked = async {
-        let mut stream = TcpStream::connect(rest).await?;
-        stream.write_all(b"GET /liveness HTTP/1.0\r\n\r\n").await?;
-        let mut answer = String::new();
-        stream.take(HEAD).read_to_string(&mut answer).await.map(|_| answer)
-    };
-    match timeout(SHORT, asked).await {
+    match timeout(SHORT, net::keeper_call::get(rest, "/liveness", None)).await {
         Ok(Ok(answer)) => {
-            let process_header = KeeperProcess::header_in(&answer);
-            process_header
-                .is_none_or(|process_header| process_header.split(' ').next() != Some(process()))
+            answer.header(KeeperProcess::HEADER).map(KeeperProcess::id_in) != Some(process())
         }
-        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
+        Ok(Err(error)) => {
+            matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::InvalidData)
+        }
         Err(_) => false,
     }
 }

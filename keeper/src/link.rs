@@ -245,7 +245,7 @@ impl MonitorLink {
         let age_ms = self.observed_at.as_ref().map(|at| clock::now().since(*at.borrow()));
         let mut report = self.outgoing.borrow_and_update().clone()?;
         if age_ms > Some(self.link_state.borrow().timers().fresh_report_ms()) {
-            report.is_stale = Some(true);
+            report.is_stale = true;
         }
         // The agent observes nothing during a step, which may include a stop. After that time it stands still itself.
         let stop_ms =
@@ -260,7 +260,7 @@ impl MonitorLink {
         report.keeper.clone_from(&self.keeper);
         report.nonce = rand::random();
         report.monitor_rank = self.join.monitor_rank;
-        report.monitors = Some(self.link_state.borrow().listed.urls.clone());
+        report.monitors.clone_from(&self.link_state.borrow().listed.urls);
         report.revision =
             self.link_state.borrow().answer.as_ref().map_or(Revision(0), |a| a.revision);
         Some(report)
@@ -355,7 +355,7 @@ impl MonitorLink {
         }
     }
 
-    /// Whether an answer of this rank counts (rule 20). Monitors of earlier releases have none.
+    /// Whether an answer of this rank counts (rule 20).
     fn handle_rank(&mut self, rank: Option<MonitorRank>) -> bool {
         if rank > self.join.monitor_rank {
             Arc::make_mut(&mut self.join).monitor_rank = rank;

@@ -122,6 +122,7 @@ impl RestInterface {
             granted: right.needs_no_streams(),
             is_writable: self.lease.status().is_some_and(|status| status.writable),
             lease_end: right.until,
+            right: self.lease.writable().then(|| right.status()),
             in_force: self.lease.status().and_then(|status| status.in_force),
             // Read last, so that no other value delays it.
             primary_epoch: self.lease.primary_epoch(),

@@ -7,11 +7,13 @@
 pub mod attachment;
 pub mod file;
 pub mod reserve;
+mod stored;
 
 use crate::member::adopted_sync::AdoptedSync;
 use attachment::{AttachedMonitor, MonitorAttachment};
 use file::{StateError, load_json, save_json};
 use fsm::node::continuity::{LastServer, LogLandmark};
+use fsm::node::stored_right::StoredRight;
 use fsm::node::view::{LogEvent, LogTrust, PersistedState};
 use net::fingerprint::fingerprints;
 use net::token::TokenText;
@@ -37,9 +39,10 @@ const BACKGROUND_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
+#[serde(default, remote = "Self")]
 pub struct KeeperState {
+    #[serde(skip_deserializing)]
+    pub format: stored::StateFormat,
     /// Assigned by the monitor at the first join.
     pub identity: Option<NodeIdentity>,
     /// The number of keeper processes with this identity. A copy of this file continues the count from the time of
@@ -91,30 +94,14 @@ pub struct KeeperState {
     /// The source of a complete clone, while that is moved into the place of the old data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub installs_clone: Option<NodeId>,
-    /// A keeper process has claimed its first lease (rule 13), and none has been granted since. The next process must
-    /// not claim another one, however often keepers crash.
-    pub claimed: bool,
+    /// What the next keeper process needs to know of the lease.
+    pub right: StoredRight,
     /// The newest of the operator's commands that were carried out.
     pub done: PendingCommands,
     /// The node's data in its last join request.
     pub announced: Option<AnnouncedNode>,
     /// The content of [`crate::state::attachment`] that was last applied.
     pub attached: Option<AttachedMonitor>,
-    /// An operator has declared the monitor lost, and no other one has answered since. If commits do not wait for
-    /// standbys, no lease is needed.
-    pub suspended: bool,
-    /// That operator has also given `--fenced`, so no lease is needed in any case.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub are_others_fenced: bool,
-    /// The time of the last `detach --fenced` that was applied. It holds only until the other nodes confirm this one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub fenced_at: Option<shared::Timestamp>,
-    /// See [`fsm::node::word::OwnWord::needs_mark`].
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub may_have_promised: bool,
-    /// This primary has found another member in a later epoch, and no monitor has answered since.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_replaced: bool,
     /// The node was dropped and never starts again with this identity.
     pub dropped: bool,
     /// Set from the adoption of a primary with synchronous standbys until its first spec that has standbys.
@@ -190,12 +177,7 @@ impl KeeperState {
             last_server: LastServer::default(),
             landmark: None,
             installs_clone: None,
-            claimed: false,
-            suspended: false,
-            are_others_fenced: false,
-            fenced_at: None,
-            may_have_promised: false,
-            is_replaced: false,
+            right: StoredRight::default(),
             adopted_sync: None,
             done: PendingCommands::default(),
             ..former
@@ -352,7 +334,6 @@ pub fn load(dir: &Path) -> Result<KeeperState, StateError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use fsm::node::view::LogProof;
 
     #[test]
     fn damaged_states_are_rejected_or_round_trip() {
@@ -372,45 +353,6 @@ mod tests {
         state.set_authority(Some(new.clone()));
         assert!(state.has_replaced_authority_of(&token(&old)));
         assert!(!state.has_replaced_authority_of(&token(&new)));
-    }
-
-    /// The log of a node from the first release was verified by its position, and needs no new proof.
-    #[test]
-    fn the_state_of_an_earlier_release_is_accepted() {
-        for (stored, goal) in [
-            (include_str!("../../tests/released/6a19d26/node1/keeper.json"), "primary"),
-            (include_str!("../../tests/released/6a19d26/node2/keeper.json"), "secondary"),
-        ] {
-            let state: KeeperState = serde_json::from_str(stored).unwrap();
-            assert!(state.identity.is_some() && state.passwords.is_some());
-            assert_eq!((state.starts, state.last_server), (0, LastServer::Unknown));
-            let persisted = state.persisted.unwrap();
-            assert_eq!(persisted.log.proof(), LogProof::Proven);
-            assert_eq!(persisted.assignment.goal_state.as_str(), goal);
-        }
-    }
-
-    #[test]
-    fn a_state_with_a_landmark_of_a_checkpoint_is_kept_whole() {
-        for stored in [
-            include_str!("../../tests/released/c8672615/node1/keeper.json"),
-            include_str!("../../tests/released/c8672615/node2/keeper.json"),
-        ] {
-            let state: KeeperState = serde_json::from_str(stored).unwrap();
-            let stored: serde_json::Value = serde_json::from_str(stored).unwrap();
-            assert_eq!(serde_json::to_value(&state).unwrap(), stored);
-            assert_eq!(state.landmark.unwrap().length, None);
-        }
-    }
-
-    #[test]
-    fn a_state_without_the_positions_of_elections_is_kept_whole() {
-        let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/54a57cda");
-        for dir in ["node1", "node2"].map(|node| released.join(node)) {
-            let stored: serde_json::Value =
-                serde_json::from_slice(&fs::read(dir.join(FILE)).unwrap()).unwrap();
-            assert_eq!(serde_json::to_value(load(&dir).unwrap()).unwrap(), stored);
-        }
     }
 
     #[test]

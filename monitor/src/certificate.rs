@@ -16,6 +16,7 @@ use net::trust::TrustedAuthorities;
 use rustls::ServerConfig;
 use shared::Timestamp;
 use shared::api::{ApiError, ErrorReason, IssuedCertificate};
+use shared::host::HostAndPort;
 use shared::ids::{FormationId, NodeId};
 use shared::settings::GroupSettings;
 use std::net::{IpAddr, SocketAddr};
@@ -285,10 +286,7 @@ pub fn names(monitors: &[String], listen: &str) -> Vec<String> {
 pub(crate) fn host_of(url: &str) -> Option<String> {
     let (_, rest) = url.split_once("://")?;
     let authority = rest.split('/').next()?;
-    let host = match authority.strip_prefix('[') {
-        Some(bracketed) => bracketed.split(']').next()?,
-        None => authority.split(':').next()?,
-    };
+    let host = HostAndPort::split(authority)?.host;
     (!host.is_empty()).then(|| host.to_owned())
 }
 

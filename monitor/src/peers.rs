@@ -3,6 +3,7 @@
 //! both have in common with the rest of the monitor.
 
 pub(crate) mod client;
+mod forwarded;
 mod list;
 pub(crate) mod shared_database;
 

@@ -12,6 +12,7 @@
 pub mod authority;
 pub mod channel;
 pub mod fingerprint;
+pub mod keeper_call;
 pub mod monitor;
 pub mod node;
 pub mod nodes;

@@ -64,8 +64,8 @@ impl NewSecrets {
 impl MonitorSecrets {
     /// Reads the content of a file; `None` if it is anything else, or damaged.
     pub fn parse(content: &[u8]) -> Option<Self> {
-        let text = std::str::from_utf8(content).ok()?.trim_start_matches('\u{feff}');
-        let secrets: Self = serde_json::from_str(text).ok()?;
+        let secrets: Self =
+            serde_json::from_str(&program::input::exact_text(content).ok()?).ok()?;
         let authority = CertificateAuthority::open(&secrets.authority, None).ok()?;
         let is_whole = |token: &HashedToken| {
             token.sha256.len() == 32 && token.id.bytes().all(|byte| byte.is_ascii_hexdigit())

@@ -2,10 +2,11 @@
 //! its arguments, its unit or a file that they name contain the path. All functions block on the disk.
 
 use crate::datadir::DataDir;
+use crate::process;
 use std::fmt;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The program, the start of its units' names, and the files that it reads by default.
 const KNOWN: [(&str, &str, &str); 3] = [
@@ -59,12 +60,11 @@ pub fn of(dir: &DataDir) -> Vec<OtherManager> {
 
 /// The processes of a program that belong to a unit.
 pub fn in_unit(program: &str, unit: &str) -> Vec<i32> {
-    let pid = |entry: fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let is_it = text(&entry.path().join("comm")).trim() == program;
-        (is_it && crate::unit::of_process(pid)? == unit).then_some(pid)
+    let is_it = |pid: &i32| {
+        text(Path::new(&format!("/proc/{pid}/comm"))).trim() == program
+            && crate::unit::of_process(*pid).is_some_and(|own| own == unit)
     };
-    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(pid).collect()
+    process::all().filter(is_it).collect()
 }
 
 /// Debian's repmgrd has no unit of its own.
@@ -79,9 +79,9 @@ fn init_script(dir: &DataDir, etc: &Path) -> Option<OtherManager> {
 
 fn processes(dir: &DataDir) -> Vec<OtherManager> {
     let owner = fs::metadata(dir.path()).map_or(0, |it| it.uid());
-    let manager = |entry: fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let read = |name| text(&entry.path().join(name));
+    let manager = |pid: i32| {
+        let proc = PathBuf::from(format!("/proc/{pid}"));
+        let read = |name| text(&proc.join(name));
         let name = read("comm");
         if !name.starts_with("python") && !KNOWN.iter().any(|it| it.0 == name.trim()) {
             return None;
@@ -89,8 +89,8 @@ fn processes(dir: &DataDir) -> Vec<OtherManager> {
         let arguments = read("cmdline");
         let mut first = arguments.split(['\0', ' ']).take(3).filter_map(|it| it.rsplit('/').next());
         let (program, _, default) = first.find_map(|word| KNOWN.iter().find(|it| it.0 == word))?;
-        let is_allowed = [0, owner].contains(&entry.metadata().ok()?.uid());
-        let cwd = entry.path().join("cwd");
+        let is_allowed = [0, owner].contains(&proc.metadata().ok()?.uid());
+        let cwd = proc.join("cwd");
         let relative = arguments
             .split('\0')
             .filter(|it| !it.is_empty())
@@ -102,7 +102,7 @@ fn processes(dir: &DataDir) -> Vec<OtherManager> {
         );
         (is_allowed && leads_to(&options, dir)).then_some(OtherManager::Process { program, pid })
     };
-    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(manager).collect()
+    process::all().filter_map(manager).collect()
 }
 
 fn units(dir: &DataDir, enabled: &Path) -> Vec<OtherManager> {

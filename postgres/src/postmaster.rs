@@ -42,10 +42,6 @@ const POLL: Duration = Duration::from_millis(10);
 /// How much of the log is searched for an error message.
 const LOG_TAIL_BYTES: u64 = 32 << 10;
 
-/// A new child of a dead postmaster looks like a postmaster until it has set its process title, which it does
-/// immediately.
-const CHILD_GETS_NAME: Duration = Duration::from_millis(50);
-
 /// How long the children of a killed postmaster may take to end by themselves.
 const CHILDREN_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -451,19 +447,11 @@ impl Postmaster {
 /// postmaster, which may have been started outside pgtandem (`pg_ctl restart`).
 pub async fn end_children(instance: &ServerInstance) -> Result<(), PostmasterError> {
     let path = instance.data_dir.canonical();
-    let mut found = None;
-    loop {
-        if !process::end_postgres_in(&path, CHILDREN_TIMEOUT).await {
-            return Err(PostmasterError::ChildrenRemain { path });
-        }
-        match process::postmaster_in(&path) {
-            None => break,
-            Some(pid) if found == Some(pid) => {
-                return Err(PostmasterError::Another { pid, path });
-            }
-            Some(pid) => found = Some(pid),
-        }
-        tokio::time::sleep(CHILD_GETS_NAME).await;
+    if !process::end_postgres_in(&path, CHILDREN_TIMEOUT).await {
+        return Err(PostmasterError::ChildrenRemain { path });
+    }
+    if let Some(pid) = process::postmaster_in(&path) {
+        return Err(PostmasterError::Another { pid, path });
     }
     let instance = instance.clone();
     blocking(move || clear_lock_of_the_dead(&instance)).await

@@ -3,6 +3,8 @@
 //! A pidfd always refers to the same process, so a signal cannot reach another one that has the same ID later. Not
 //! here: the roles of the server's processes ([`crate::postmaster`]).
 
+use procfs::FromRead as _;
+use procfs::process::{ProcState, Stat, StatFlags, Status};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::{AddressFamily, Shutdown, sockopt};
 use rustix::process::{Gid, Pid, PidfdFlags, PidfdGetfdFlags, Signal, Uid};
@@ -19,6 +21,11 @@ use tokio::time::Instant;
 
 /// How often the process list is read again for processes without a pidfd.
 const POLL: Duration = Duration::from_millis(10);
+
+/// By a signal or a debugger.
+const STOPPED: &[ProcState] = &[ProcState::Stopped, ProcState::Tracing];
+/// The process has ended, and was not reaped by its parent yet.
+const ENDED: &[ProcState] = &[ProcState::Zombie];
 
 /// A process with an open pidfd. It need not be a child of this process.
 #[derive(Debug)]
@@ -160,7 +167,7 @@ pub(crate) fn has_mapped(pid: i32, part: &str) -> bool {
 /// Whether this is a server process that has ended and was not reaped by its parent yet.
 pub fn is_dead_postgres(pid: i32) -> bool {
     let proc = PathBuf::from(format!("/proc/{pid}"));
-    let zombie = ProcessStat::read(pid).is_some_and(|stat| stat.state == ProcessState::Dead);
+    let zombie = stat(pid).is_some_and(|stat| is_in(&stat, ENDED));
     zombie && matches!(name(&proc).as_deref(), Some("postgres" | "postmaster"))
 }
 
@@ -169,18 +176,17 @@ pub fn postgres_in(data_dir: &Path) -> Vec<i32> {
     all().filter(|pid| is_postgres_of(*pid, data_dir)).collect()
 }
 
-/// The postmaster of a data directory (canonical path), independent of how it was started: a server process whose
-/// parent is not one, and whose title is not that of a child (`set_ps_display` in `ps_status.c`).
+/// The postmaster of a data directory (canonical path), independent of how it was started. It is the one server process
+/// that was executed: its children are only forked. A title would not do, since a new child still has its parent's.
 pub fn postmaster_in(data_dir: &Path) -> Option<i32> {
     let all = postgres_in(data_dir);
-    let is_postmaster = |pid: &i32| {
-        let parent = ProcessStat::read(*pid).map(|stat| stat.parent);
-        // A process that is ending no longer has a title.
-        let title = title(*pid);
-        let names_itself_so = !title.is_empty() && !title.starts_with("postgres: ");
-        names_itself_so && parent.is_some_and(|parent| !all.contains(&parent))
+    let is_postmaster = |stat: &Stat| {
+        let is_forked =
+            StatFlags::from_bits_truncate(stat.flags).contains(StatFlags::PF_FORKNOEXEC);
+        // A process that is ending has no title any more.
+        !is_forked && !all.contains(&stat.ppid) && !title(stat.pid).is_empty()
     };
-    all.iter().copied().find(is_postmaster)
+    all.iter().filter_map(|pid| stat(*pid)).find(is_postmaster).map(|stat| stat.pid)
 }
 
 /// The server processes of a data directory (canonical path) without a postmaster.
@@ -190,7 +196,7 @@ fn orphans_in(data_dir: &Path) -> Vec<i32> {
 
 /// The live children of a process.
 pub(crate) fn children_of(parent: i32) -> Vec<i32> {
-    living(|stat| stat.parent == parent)
+    living(|stat| stat.ppid == parent)
 }
 
 /// The kernel's list, which may miss a child while another one exits; without it, all processes.
@@ -204,24 +210,32 @@ pub(crate) fn likely_children(parent: i32) -> Vec<i32> {
 /// How many children compute or wait for a processor, up to `most`. It reads no more than needed, since the caller
 /// competes with them.
 pub fn runnable_children(parent: i32, most: usize) -> usize {
-    let newest_first = likely_children(parent).into_iter().rev().filter_map(ProcessStat::read);
+    let newest_first = likely_children(parent).into_iter().rev().filter_map(stat);
     newest_first
-        .filter(|stat| stat.parent == parent && stat.state == ProcessState::Runnable)
+        .filter(|stat| stat.ppid == parent && is_in(stat, &[ProcState::Running]))
         .take(most)
         .count()
 }
 
 /// Whether a signal or a debugger has stopped a process.
 pub fn is_stopped(pid: i32) -> bool {
-    ProcessStat::read(pid).is_some_and(|stat| stat.state == ProcessState::Stopped)
+    stat(pid).is_some_and(|stat| is_in(&stat, STOPPED))
+}
+
+/// Whether a process is stopped, or waits for a disk.
+pub fn stands_still(pid: i32) -> bool {
+    stat(pid).is_some_and(|stat| is_in(&stat, STOPPED) || is_in(&stat, &[ProcState::Waiting]))
+}
+
+/// Whether a signal has stopped a process. A debugger does not count.
+pub(crate) fn is_suspended(pid: i32) -> bool {
+    stat(pid).is_some_and(|stat| is_in(&stat, &[ProcState::Stopped]))
 }
 
 /// The children that a signal or a debugger has stopped.
 pub fn stopped_children(parent: i32) -> Vec<i32> {
-    let is_stopped = |pid: &i32| {
-        ProcessStat::read(*pid)
-            .is_some_and(|it| it.parent == parent && it.state == ProcessState::Stopped)
-    };
+    let is_stopped =
+        |pid: &i32| stat(*pid).is_some_and(|stat| stat.ppid == parent && is_in(&stat, STOPPED));
     likely_children(parent).into_iter().filter(is_stopped).collect()
 }
 
@@ -239,19 +253,17 @@ pub fn descendants_of(ancestor: i32) -> Vec<i32> {
 
 /// The live processes of a process group.
 pub(crate) fn members_of(group: i32) -> Vec<i32> {
-    living(|stat| stat.group == group)
+    living(|stat| stat.pgrp == group)
 }
 
 /// Whether a process has begun its session, as by `setsid`.
 pub fn leads_session(pid: i32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // `pid (name) state parent group session ...`
-    stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(3)?.parse().ok()) == Some(pid)
+    stat(pid).is_some_and(|stat| stat.session == pid)
 }
 
 /// The parent of a live process.
 pub(crate) fn parent(pid: i32) -> Option<i32> {
-    ProcessStat::read(pid).filter(|stat| stat.state != ProcessState::Dead).map(|stat| stat.parent)
+    stat(pid).filter(|stat| !is_in(stat, ENDED)).map(|stat| stat.ppid)
 }
 
 /// What a process has done since its start.
@@ -265,29 +277,27 @@ pub(crate) struct ProcessEffort {
 }
 
 pub(crate) fn effort(pid: i32) -> Option<ProcessEffort> {
-    let ProcessStat { ticks, state, .. } = ProcessStat::read(pid)?;
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let waits = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
-    let waits = waits.and_then(|count| count.trim().parse().ok()).unwrap_or_default();
-    Some(ProcessEffort { ticks, waits, waits_for_disk: state == ProcessState::WaitsForDisk })
+    let stat = stat(pid)?;
+    Some(ProcessEffort {
+        ticks: stat.utime + stat.stime,
+        waits: status(pid)?.voluntary_ctxt_switches.unwrap_or_default(),
+        waits_for_disk: is_in(&stat, &[ProcState::Waiting]),
+    })
 }
 
 /// The time since the start of a process; `None` if it has ended.
 pub(crate) fn age(pid: i32) -> Option<Duration> {
-    let started = ProcessStat::read(pid)?.started_ticks.checked_mul(1000)?;
+    let started = stat(pid)?.starttime.checked_mul(1000)?;
     let started = started.checked_div(rustix::param::clock_ticks_per_second())?;
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let now = Duration::new(u64::try_from(now.tv_sec).ok()?, u32::try_from(now.tv_nsec).ok()?);
     Some(now.saturating_sub(Duration::from_millis(started)))
 }
 
-/// Whether a process has a handler for this signal (`SigCgt` in `proc_pid_status(5)`).
+/// Whether a process has a handler for this signal.
 pub(crate) fn handles(pid: i32, signal: Signal) -> bool {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let handled = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
-    let handled = handled.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     // Without this information, the process gets its signals.
-    handled.is_none_or(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
+    status(pid).is_none_or(|status| status.sigcgt & (1 << (signal.as_raw() - 1)) != 0)
 }
 
 /// The title of a process; empty if it has ended.
@@ -399,69 +409,34 @@ async fn wait_until_none(find: &impl Fn() -> Vec<i32>, max_wait: Duration) -> bo
     true
 }
 
-fn all() -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+/// The IDs of all processes.
+pub fn all() -> impl Iterator<Item = i32> {
+    procfs::process::all_processes().into_iter().flatten().flatten().map(|process| process.pid())
 }
 
-fn living(wanted: impl Fn(&ProcessStat) -> bool) -> Vec<i32> {
-    all()
-        .filter(|pid| {
-            ProcessStat::read(*pid)
-                .is_some_and(|stat| stat.state != ProcessState::Dead && wanted(&stat))
-        })
-        .collect()
+fn living(wanted: impl Fn(&Stat) -> bool) -> Vec<i32> {
+    let stats = all().filter_map(stat);
+    stats.filter(|stat| !is_in(stat, ENDED) && wanted(stat)).map(|stat| stat.pid).collect()
 }
 
-/// The data of the kernel about a process (`proc_pid_stat(5)`).
-struct ProcessStat {
-    state: ProcessState,
-    parent: i32,
-    group: i32,
-    /// The processor time in user and kernel mode.
-    ticks: u64,
-    /// The start time in clock ticks since the boot.
-    started_ticks: u64,
+/// `None` if there is no such process.
+fn stat(pid: i32) -> Option<Stat> {
+    Stat::from_file(format!("/proc/{pid}/stat")).ok()
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ProcessState {
-    /// The process has ended and was not reaped by its parent yet.
-    Dead,
-    Runnable,
-    /// By a signal or a debugger.
-    Stopped,
-    WaitsForDisk,
-    Sleeping,
+fn status(pid: i32) -> Option<Status> {
+    Status::from_file(format!("/proc/{pid}/status")).ok()
 }
 
-impl ProcessStat {
-    fn read(pid: i32) -> Option<Self> {
-        let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // `pid (name) state parent group ...`, with the processor time in fields 14 and 15, and the start time in field
-        // 22. The name may contain any character.
-        let mut fields = text.rsplit_once(')')?.1.split_whitespace();
-        let state = fields.next()?;
-        Some(Self {
-            state: match state {
-                "Z" => ProcessState::Dead,
-                "R" => ProcessState::Runnable,
-                "T" | "t" => ProcessState::Stopped,
-                "D" => ProcessState::WaitsForDisk,
-                _ => ProcessState::Sleeping,
-            },
-            parent: fields.next()?.parse().ok()?,
-            group: fields.next()?.parse().ok()?,
-            ticks: fields.nth(8)?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?,
-            started_ticks: fields.nth(6)?.parse().ok()?,
-        })
-    }
+fn is_in(stat: &Stat, states: &[ProcState]) -> bool {
+    stat.state().is_ok_and(|state| states.contains(&state))
 }
 
 fn name(proc: &Path) -> Option<String> {
     Some(fs::read_to_string(proc.join("comm")).ok()?.trim_end().to_owned())
 }
 
+/// Not by `procfs`, which rejects a title or a path that is not UTF-8.
 fn arguments(proc: &Path) -> Vec<OsString> {
     let line = fs::read(proc.join("cmdline")).unwrap_or_default();
     line.split(|byte| *byte == 0).map(|part| OsString::from_vec(part.to_vec())).collect()
@@ -489,6 +464,25 @@ mod tests {
             assert_eq!(is_postgres_of(pid, &dir), is_ours, "{mount}");
             child.wait().await.unwrap();
         }
+    }
+
+    /// The child was stopped right after its fork, and has the command line of the dead postmaster.
+    #[tokio::test]
+    async fn a_child_without_a_title_is_no_postmaster() {
+        use tokio::io::AsyncReadExt as _;
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().canonicalize().unwrap();
+        let script = "printf postgres >/proc/$$/comm; exec 3<&0; (echo; read -r end <&3) & wait";
+        let mut postmaster = tokio::process::Command::new("sh");
+        let piped = std::process::Stdio::piped;
+        postmaster.args(["-c", script]).current_dir(&dir).stdin(piped()).stdout(piped());
+        let mut postmaster = postmaster.spawn().unwrap();
+        let _input = postmaster.stdin.take();
+        postmaster.stdout.as_mut().unwrap().read_u8().await.unwrap();
+        assert_eq!(postmaster_in(&dir), postmaster.id().map(u32::cast_signed));
+        postmaster.kill().await.unwrap();
+        assert_eq!((postgres_in(&dir).len(), postmaster_in(&dir)), (1, None));
+        assert!(end_postgres_in(&dir, Duration::ZERO).await && postgres_in(&dir).is_empty());
     }
 
     #[tokio::test]

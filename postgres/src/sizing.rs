@@ -1,5 +1,6 @@
 //! The parameters of a new cluster that has its host to itself. All functions block on the disk.
 
+use procfs::{Current as _, Meminfo};
 use std::fs;
 use std::path::Path;
 
@@ -17,7 +18,8 @@ pub struct HostSize {
 impl HostSize {
     /// The directory of the WAL need not exist yet.
     pub fn measure(wal_dir: &Path) -> Self {
-        let memory = meminfo("MemTotal:").into_iter().chain(memory_limit()).min();
+        let memory =
+            Meminfo::current().map(|info| info.mem_total).into_iter().chain(memory_limit()).min();
         let disk = wal_dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
         let cores = std::thread::available_parallelism().ok();
         Self {
@@ -44,11 +46,9 @@ impl HostSize {
     }
 }
 
-/// The bytes in the line of `/proc/meminfo` with this start.
-pub fn meminfo(start: &str) -> Option<u64> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let kb = text.lines().find_map(|line| line.strip_prefix(start)?.split_whitespace().next())?;
-    kb.parse::<u64>().ok()?.checked_mul(1024)
+/// The memory that programs can get without swapping, in bytes.
+pub fn available_memory() -> Option<u64> {
+    Meminfo::current().ok()?.mem_available
 }
 
 /// The lowest limit of this process's cgroups, in bytes.

@@ -6,8 +6,9 @@
 //! messages.
 
 use crate::run::last_lines;
+use program::process_group::ProcessGroup;
 use program::tasks::spawn_to_end;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::Signal;
 use std::collections::VecDeque;
 use std::io;
 use std::process::{ExitStatus, Stdio};
@@ -62,8 +63,9 @@ pub type ProgressReader = fn(&str) -> Option<TransferProgress>;
 #[derive(Debug)]
 pub struct RunningTransfer {
     program: String,
+    /// Before the child, so that the group is killed before its leader is reaped.
+    group: ProcessGroup,
     child: Child,
-    group: Option<Pid>,
     progress: watch::Receiver<TransferProgress>,
     log: Arc<Mutex<TransferLog>>,
     readers: Vec<JoinHandle<()>>,
@@ -99,8 +101,7 @@ impl RunningTransfer {
         if let Some(pipe) = child.stderr.take() {
             readers.push(spawn_to_end(read_lines(pipe, reader, sender, Arc::clone(&log))));
         }
-        let group = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
-        Ok(Self { program, child, group, progress, log, readers })
+        Ok(Self { program, group: ProcessGroup::of(&child), child, progress, log, readers })
     }
 
     /// The number of output lines, including progress: a program with new output is working.
@@ -131,39 +132,26 @@ impl RunningTransfer {
             std::mem::take(&mut self.log.lock().unwrap_or_else(PoisonError::into_inner).messages);
         let output = Vec::from(lines).join("\n");
         if status.success() {
-            self.group = None;
+            self.group.release();
             return Ok(output);
         }
         // Its child processes must not continue.
-        self.signal(Signal::KILL);
-        self.group = None;
+        self.group.signal(Signal::KILL);
+        self.group.release();
         let program = self.program.clone();
         Err(TransferError::Failed { program, status, output: last_lines(&output, 10) })
     }
 
     /// Ends the transfer with SIGTERM, and with SIGKILL after `max_wait`.
     pub async fn cancel(&mut self, max_wait: Duration) {
-        self.signal(Signal::TERM);
+        self.group.signal(Signal::TERM);
         if tokio::time::timeout(max_wait, self.child.wait()).await.is_err() {
-            self.signal(Signal::KILL);
+            self.group.signal(Signal::KILL);
             drop(self.child.wait().await);
         }
         // Ends the other processes of the group.
-        self.signal(Signal::KILL);
-        self.group = None;
-    }
-
-    fn signal(&self, signal: Signal) {
-        if let Some(group) = self.group {
-            // It is no error if no process of the group is left.
-            let _ = kill_process_group(group, signal);
-        }
-    }
-}
-
-impl Drop for RunningTransfer {
-    fn drop(&mut self) {
-        self.signal(Signal::KILL);
+        self.group.signal(Signal::KILL);
+        self.group.release();
     }
 }
 
@@ -244,7 +232,7 @@ mod tests {
         command.arg("-c").arg("trap '' TERM; sleep 600 & while :; do sleep 1; done");
         command.process_group(0);
         let mut transfer = RunningTransfer::start(command, "sh", parse_progress).unwrap();
-        let group = transfer.group.unwrap();
+        let group = transfer.group.id().unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
         transfer.cancel(Duration::from_millis(50)).await;
         let deadline = tokio::time::Instant::now() + Duration::from_secs(5);

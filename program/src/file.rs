@@ -47,7 +47,7 @@ pub fn read<T: Args>(path: &Path, others: OtherKeys) -> Result<T, String> {
 /// Reads a file with another parser, and adds its path to errors.
 pub fn read_as<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, String> {
     let content = input::read(path).map_err(|error| error.to_string());
-    let options = content.and_then(|content| parse(&text(content)?));
+    let options = content.and_then(|content| parse(&input::exact_text(&content)?));
     options.map_err(|why| format!("cannot use {}: {why}", path.display()))
 }
 
@@ -217,7 +217,7 @@ fn is_word(text: &str, span: &Range<usize>) -> bool {
 /// The line of a position, and its key.
 fn place(text: &str, position: usize) -> String {
     let number = text.bytes().take(position).filter(|byte| *byte == b'\n').count();
-    let line = text.lines().nth(number).unwrap_or_default().trim_start_matches('\u{feff}');
+    let line = text.lines().nth(number).unwrap_or_default();
     let is_key = |key: &&str| key.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
     let key = line.split_once('=').map(|(key, _)| key.trim()).filter(is_key);
     let key = key.map_or_default(|key| format!(", {key}"));
@@ -227,20 +227,6 @@ fn place(text: &str, position: usize) -> String {
         ""
     };
     input::readable(&format!("line {}{key}{pasted}", number + 1))
-}
-
-/// The content of a file, which must be UTF-8.
-fn text(content: Vec<u8>) -> Result<String, String> {
-    // UTF-16, with or without a byte-order mark.
-    let is_wide = content.starts_with(&[0xff, 0xfe]) || content.starts_with(&[0xfe, 0xff]);
-    if is_wide || content.contains(&0) {
-        return Err("it is not in UTF-8; save it as UTF-8".to_owned());
-    }
-    String::from_utf8(content).map_err(|error| {
-        let before = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
-        let line = before.filter(|byte| **byte == b'\n').count() + 1;
-        format!("line {line}: it is not in UTF-8; save it as UTF-8")
-    })
 }
 
 #[cfg(test)]
@@ -325,7 +311,7 @@ mod tests {
     #[test]
     fn damaged_files_are_rejected_in_one_line() {
         damage::check("options.toml", |content| {
-            let text = text(content.to_vec());
+            let text = input::exact_text(content);
             match text.and_then(|text| parse::<FileOptions>(&text, OtherKeys::Rejected)) {
                 Ok(_) => true,
                 Err(why) => {
@@ -366,8 +352,7 @@ mod tests {
         let shown = || read::<FileOptions>(&path, OtherKeys::Rejected).unwrap_err();
         assert!(shown().ends_with("options.toml: No such file or directory (os error 2)"));
         for (content, why) in [
-            (&b"\xff\xfes\0i\0"[..], ": it is not in UTF-8; save it as UTF-8"),
-            (b"s\0i\0", ": it is not in UTF-8; save it as UTF-8"),
+            (&b"s\0i\0"[..], ": line 1: it is not in UTF-8; save it as UTF-8"),
             (b"json = 1\n# gr\xfcn\n", ": line 2: it is not in UTF-8; save it as UTF-8"),
         ] {
             std::fs::write(&path, content).unwrap();

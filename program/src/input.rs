@@ -1,5 +1,7 @@
 //! Files and values from people: their limits, and what a paste or an editor adds to them.
 
+use encoding_rs::UTF_8;
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, BufRead as _, Read as _};
 use std::path::Path;
@@ -21,6 +23,22 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
+/// The text that an editor or a shell has saved: UTF-8, or what its byte-order mark says. Other bytes are replaced.
+pub fn text(content: &[u8]) -> Cow<'_, str> {
+    UTF_8.decode(content).0
+}
+
+/// The same for a text in which no byte may be replaced. The error names the line.
+pub fn exact_text(content: &[u8]) -> Result<Cow<'_, str>, String> {
+    let (text, _, is_malformed) = UTF_8.decode(content);
+    let is_wrong = |c: char| c == '\0' || is_malformed && c == char::REPLACEMENT_CHARACTER;
+    let wrong = text.lines().position(|line| line.contains(is_wrong));
+    match wrong {
+        Some(index) => Err(format!("line {}: it is not in UTF-8; save it as UTF-8", index + 1)),
+        None => Ok(text),
+    }
+}
+
 /// Reads the JSON that `command` has printed into a file. The error is a sentence.
 pub fn read_output<T: serde::de::DeserializeOwned>(
     path: &Path,
@@ -28,7 +46,7 @@ pub fn read_output<T: serde::de::DeserializeOwned>(
 ) -> Result<T, String> {
     let unusable = |why: String| format!("cannot use {}: {why}", path.display());
     let content = read(path).map_err(|error| unusable(error.to_string()))?;
-    serde_json::from_str(String::from_utf8_lossy(&content).trim_start_matches('\u{feff}'))
+    serde_json::from_str(&text(&content))
         .map_err(|_| unusable(format!("it is not the output of `{command}`")))
 }
 
@@ -39,7 +57,7 @@ pub fn read_line() -> io::Result<String> {
     if line.len() > LONGEST_VALUE {
         return Err(io::Error::other("its first line is longer than 64 kB; is it the right file?"));
     }
-    Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+    Ok(text(line.as_bytes()).trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// An error for people: a very long value in it is cut, and a no-break space is named.

@@ -4,6 +4,7 @@ mod neighbours;
 
 pub use neighbours::{announce, check_announcements, other_holder};
 
+use serde::Deserialize;
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::process::{Command, Output, Stdio};
 
@@ -49,7 +50,7 @@ pub fn is_own(address: IpAddr) -> bool {
 
 /// In the order of the kernel, which has the main address of an interface first.
 pub fn addresses() -> Result<Vec<InterfaceAddress>, String> {
-    Ok(parse(&ip(&["-o", "address", "show"])?))
+    parse(&ip(&["-json", "address", "show"])?)
 }
 
 /// The interface for a virtual address: the given one, or that of its network.
@@ -84,7 +85,8 @@ pub fn remove(all: &[InterfaceAddress], own: &InterfaceAddress) -> Result<(), St
 
 /// Whether an interface is up and has a carrier.
 pub fn has_link(device: &str) -> Result<bool, String> {
-    Ok(ip(&["link", "show", "dev", device])?.contains("LOWER_UP"))
+    let found = interfaces(&ip(&["-json", "link", "show", "dev", device])?)?;
+    Ok(found.iter().any(|interface| interface.flags.iter().any(|flag| flag == "LOWER_UP")))
 }
 
 /// Runs `ip`, and returns its output.
@@ -105,18 +107,36 @@ fn run(program: &str, package: &str, arguments: &[&str]) -> Result<Output, Strin
     output.map_err(|error| format!("cannot run {program} ({}): install {package}", error.kind()))
 }
 
-fn parse(text: &str) -> Vec<InterfaceAddress> {
-    let entry = |line: &str| {
-        let mut words = line.split_whitespace();
-        let device = words.nth(1)?.to_owned();
-        let (address, prefix) = words.nth(1)?.split_once('/')?;
-        Some(InterfaceAddress {
-            device,
-            address: address.parse().ok()?,
-            prefix: prefix.parse().ok()?,
-        })
-    };
-    text.lines().filter_map(entry).collect()
+/// An interface in the JSON of `ip`.
+#[derive(Debug, Deserialize)]
+struct ShownInterface {
+    ifname: String,
+    flags: Vec<String>,
+    #[serde(default)]
+    addr_info: Vec<ShownAddress>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ShownAddress {
+    local: String,
+    prefixlen: u32,
+}
+
+fn interfaces(json: &str) -> Result<Vec<ShownInterface>, String> {
+    serde_json::from_str(json).map_err(|error| format!("cannot read the output of `ip`: {error}"))
+}
+
+fn parse(json: &str) -> Result<Vec<InterfaceAddress>, String> {
+    let mut all = Vec::new();
+    for ShownInterface { ifname, addr_info, .. } in interfaces(json)? {
+        for ShownAddress { local, prefixlen } in addr_info {
+            // An interface may have addresses of other families.
+            if let Ok(address) = local.parse() {
+                all.push(InterfaceAddress { device: ifname.clone(), address, prefix: prefixlen });
+            }
+        }
+    }
+    Ok(all)
 }
 
 #[cfg(test)]
@@ -126,8 +146,10 @@ mod tests {
     #[test]
     fn the_only_address_of_an_interface_is_no_virtual_one() {
         let all = parse(
-            "2: eth0    inet 10.0.0.11/24 scope global eth0\n3: eth1    inet 10.0.1.11/24 brd 10.0.1.255",
-        );
+            r#"[{"ifname":"eth0","flags":[],"addr_info":[{"local":"10.0.0.11","prefixlen":24}]},
+                {"ifname":"eth1","flags":[],"addr_info":[{"local":"10.0.1.11","prefixlen":24}]}]"#,
+        )
+        .unwrap();
         let device = |address: &str| device_for(&all, address.parse().unwrap(), None).ok();
         assert_eq!(device("10.0.1.100").as_deref(), Some("eth1"));
         assert_eq!([device("10.0.2.100"), device("10.0.1.11")], [None, None]);

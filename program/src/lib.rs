@@ -16,6 +16,7 @@ pub mod names;
 pub mod notify;
 pub mod output;
 pub mod pid1;
+pub mod process_group;
 pub mod session;
 pub mod tasks;
 pub mod thread;

@@ -143,7 +143,7 @@ pub struct GroupStatus {
     /// When this status was taken, by the monitor's clock.
     #[serde(default)]
     pub taken_at: Option<Timestamp>,
-    /// What happens, and what comes next; `None` from an older monitor.
+    /// What happens, and what comes next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<GroupSummary>,
 }
@@ -247,7 +247,7 @@ pub struct NodeStatus {
     pub host: String,
     /// The port of its PostgreSQL.
     pub port: u16,
-    /// `host:port` of its keeper's REST interface, which load balancers check; empty from an older monitor.
+    /// `host:port` of its keeper's REST interface, which load balancers check.
     #[serde(default)]
     pub rest: String,
     /// Its location, for display.
@@ -271,7 +271,7 @@ pub struct NodeStatus {
     /// Its setting `replay-delay`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay_delay_ms: Option<u64>,
-    /// Its setting `warm-cache`; `None` from an older monitor.
+    /// Its setting `warm-cache`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warm_cache: Option<bool>,
     /// How much of the primary's working set this standby has in memory, if that is known.

@@ -280,7 +280,6 @@ pub struct PastRestore {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct BackupReport {
     /// It has a program that takes backups.
     pub can_back_up: bool,
@@ -295,9 +294,6 @@ pub struct BackupReport {
     /// When the newest segment that it has archived was last written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archived_at: Option<Timestamp>,
-    /// It can restore in place, and discard WAL for an accepted gap. Keepers of 0.3.0 cannot.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub can_discard: bool,
     /// The repository and the end of each backup in which its restores and tests have found damage.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<(u32, Timestamp)>,

@@ -1,9 +1,8 @@
 //! The load balancer in front of a formation.
 
-use crate::host::is_certifiable;
+use crate::host::{HostAndPort, is_certifiable};
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use std::num::NonZeroU16;
 use std::str::FromStr;
 
 /// How often HAProxy asks a keeper whether its node takes new connections.
@@ -34,14 +33,9 @@ impl FromStr for BalancerAddress {
     type Err = InvalidBalancer;
     fn from_str(text: &str) -> Result<Self, InvalidBalancer> {
         let (text, invalid) = (text.trim(), || InvalidBalancer(text.to_owned()));
-        let (host, port) = match text.rsplit_once(':') {
-            Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
-                (host, port.parse::<NonZeroU16>().map_err(|_| invalid())?.get())
-            }
-            Some(_) | None => (text, DEFAULT_PORT),
-        };
-        let host = host.trim_start_matches('[').trim_end_matches([']', '.']);
-        if !is_certifiable(host) {
+        let HostAndPort { host, port } = HostAndPort::split(text).ok_or_else(invalid)?;
+        let (host, port) = (host.trim_end_matches('.'), port.unwrap_or(DEFAULT_PORT));
+        if port == 0 || !is_certifiable(host) {
             return Err(invalid());
         }
         Ok(Self { host: host.to_owned(), port })

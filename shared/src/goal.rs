@@ -205,7 +205,7 @@ pub struct GroupMember {
     pub rest: String,
     /// The ticket in the name of its admission slot.
     pub admission: Ticket,
-    /// Which of its servers can be verified. Older monitors omit it.
+    /// Which of its servers can be verified.
     #[serde(default, skip_serializing_if = "CertifiedServers::is_none")]
     pub certified: CertifiedServers,
 }
@@ -296,10 +296,10 @@ pub struct Assignment {
     /// For a group that takes turns with one at another site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<Box<SiteAssignment>>,
-    /// For a group with an archive; `None` from an older monitor.
+    /// For a group with an archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<Box<ArchiveAssignment>>,
-    /// What the keeper stores for a monitor that loses its record; `None` from an older monitor.
+    /// What the keeper stores for a monitor that loses its record; `None` in what 0.1.0 has stored.
     #[serde(rename = "keepsake", default)]
     pub backup: Option<Box<MonitorBackup>>,
     /// An application that the primary has to create, with the id of its operation.

@@ -48,6 +48,36 @@ fn is_short_address(text: &str) -> bool {
     text.parse::<Ipv4Addr>().is_err() && text.split('.').all(is_number)
 }
 
+/// The two parts of `host`, `host:port` or `[IPv6]:port`. The host is not checked: it may be `*`, or have a zone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HostAndPort<'a> {
+    /// Without brackets.
+    pub host: &'a str,
+    /// `None` if the text has none.
+    pub port: Option<u16>,
+}
+
+impl<'a> HostAndPort<'a> {
+    /// An IPv6 address has a port only after brackets. `None` if the port is no number, or a bracket is missing.
+    pub fn split(text: &'a str) -> Option<Self> {
+        let (host, port) = match (text.strip_prefix('['), text.split_once(':')) {
+            (Some(bracketed), _) => match bracketed.split_once(']')? {
+                (host, "") => (host, None),
+                (host, rest) => (host, Some(rest.strip_prefix(':')?)),
+            },
+            (None, Some((host, port))) if !port.contains(':') => (host, Some(port)),
+            (None, _) => (text, None),
+        };
+        Some(Self { host, port: port.map(str::parse).transpose().ok()? })
+    }
+
+    /// The same for an address at which a server listens. That always has a port, so `:::8008` has one too.
+    pub fn of_listener(text: &'a str) -> Option<(&'a str, u16)> {
+        let (host, port) = text.rsplit_once(':')?;
+        Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+    }
+}
+
 /// A host and port; IPv6 addresses in brackets.
 pub fn host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }

@@ -28,6 +28,7 @@ pub mod size;
 pub mod span;
 pub mod spec;
 pub mod state;
+pub mod stored;
 pub mod upgrade;
 pub mod version;
 pub mod virtual_ip;
@@ -39,4 +40,4 @@ pub type Timestamp = chrono::DateTime<chrono::Utc>;
 pub type Span = chrono::Duration;
 
 /// The version of the report and assignment messages. [`version::serves`] defines which versions are compatible.
-pub const PROTOCOL: u32 = 1;
+pub const PROTOCOL: u32 = 2;

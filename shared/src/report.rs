@@ -115,13 +115,6 @@ pub struct NodeReport {
     /// The state of its archive, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveView>,
-    /// This keeper supports cascading: it can follow a standby, and others can follow its node. Older keepers omit
-    /// it.
-    #[serde(default)]
-    pub cascades: bool,
-    /// This keeper supports standby clusters. Older keepers omit it.
-    #[serde(default)]
-    pub follows_archives: bool,
     /// It is assigned to follow a standby, but needs the primary: for WAL that the standby lacks, a copy or a rewind.
     #[serde(default)]
     pub needs_primary: bool,
@@ -132,11 +125,10 @@ pub struct NodeReport {
     /// Missing or damaged data.
     #[serde(default, skip_serializing_if = "DataDamage::is_none")]
     pub damage: DataDamage,
-    /// The monitor's URLs, as this keeper process last received them. Older keepers omit it, and connect only to URLs
-    /// from their list.
+    /// The monitor's URLs, as this keeper process last received them.
     #[serde(default)]
-    pub monitors: Option<Vec<String>>,
-    /// The node's certificate, if it has one. Older keepers have none.
+    pub monitors: Vec<String>,
+    /// The node's certificate, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<ServedCertificate>,
     /// What it has read and done for its site, if the group takes turns with one at another site.
@@ -148,16 +140,16 @@ pub struct NodeReport {
     /// Without news, the next report follows only after the stretched interval.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stretched: bool,
-    /// What it has to replay, if anything: as a standby, or in crash recovery. Older keepers omit it.
+    /// What it has to replay, if anything: as a standby, or in crash recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backlog: Option<ReplayBacklog>,
     /// How warm a standby is, if the primary has listed its cache.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<CacheWarmth>,
-    /// While a primary drains: how long ago its checkpoint or its shutdown last advanced. Older keepers omit it.
+    /// While a primary drains: how long ago its checkpoint or its shutdown last advanced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_stalled_ms: Option<u64>,
-    /// While a change of the primary waits for this node: for how long it has made no progress. Older keepers omit it.
+    /// While a change of the primary waits for this node: for how long it has made no progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standstill_ms: Option<u64>,
     /// The history of a sealed log that ends in an epoch whose start the lineage lacks.
@@ -167,16 +159,16 @@ pub struct NodeReport {
     /// since (rule 9).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sync_overridden: bool,
-    /// The conditions of a failover. Older keepers omit it.
+    /// The conditions of a failover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readiness: Option<Box<NodeReadiness>>,
     /// The highest rank of monitors that have answered this keeper.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitor_rank: Option<MonitorRank>,
-    /// Its programs, and its part in an upgrade. Older keepers omit it.
+    /// Its programs, and its part in an upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Box<UpgradeReport>>,
-    /// The way of a commit. Older keepers omit it.
+    /// The way of a commit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ServiceReport>,
     /// Why only an operator may discard its data.
@@ -195,9 +187,8 @@ pub struct NodeReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub early_fork: Option<EarlyFork>,
     /// It repeats an observation from more than two report intervals ago, or lacks the position of a running primary.
-    /// Older keepers omit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub is_stale: Option<bool>,
+    #[serde(default)]
+    pub is_stale: bool,
 }
 
 /// The certificate with which the servers of a node answer.
@@ -215,9 +206,9 @@ pub struct ServedCertificate {
     /// The load balancer's name in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balancer: Option<String>,
-    /// The formation's `certificate-names` in it. Older keepers omit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub names: Option<Vec<String>>,
+    /// The formation's `certificate-names` in it.
+    #[serde(default)]
+    pub names: Vec<String>,
 }
 
 /// What the archive contains. PostgreSQL archives history files first, then segments in the order of the WAL.
@@ -259,7 +250,7 @@ pub struct ArchiveView {
     pub backed_up: Epoch,
     /// The work that fails.
     pub failing: Vec<ArchiveFailure>,
-    /// Older keepers omit it, and get no tasks.
+    /// What it can do with backups, and its tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backups: Option<Box<BackupReport>>,
 }
@@ -346,12 +337,10 @@ impl NodeReport {
             behind: false,
             old_data: false,
             archive: None,
-            cascades: true,
-            follows_archives: true,
             needs_primary: false,
             end: None,
             damage: DataDamage::default(),
-            monitors: None,
+            monitors: Vec::new(),
             certificate: None,
             site: None,
             retained_from: None,
@@ -371,7 +360,7 @@ impl NodeReport {
             awaits_end: false,
             own_delay_ms: None,
             early_fork: None,
-            is_stale: None,
+            is_stale: false,
         }
     }
 }
@@ -586,15 +575,5 @@ mod tests {
     #[test]
     fn damaged_reports_are_rejected_or_round_trip() {
         ::damage::check_json::<NodeReport>("report.json");
-    }
-
-    /// A missing field of an older keeper must not count as support.
-    #[test]
-    fn a_report_of_an_older_keeper_is_one_without_cascading() {
-        let mut report = serde_json::to_value(NodeReport::of_new_node("k")).unwrap();
-        let fields = report.as_object_mut().unwrap();
-        assert!(fields.remove("cascades").is_some() && fields.remove("needs_primary").is_some());
-        let report: NodeReport = serde_json::from_value(report).unwrap();
-        assert!(!report.cascades && !report.needs_primary);
     }
 }

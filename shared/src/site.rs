@@ -2,7 +2,7 @@
 //! file in the archive (docs/internals/safety.md, rule 22).
 
 use crate::Timestamp;
-use crate::host::HostAddress;
+use crate::host::{HostAddress, HostAndPort};
 use crate::ids::{SiteTerm, TimelineId};
 use crate::lsn::Lsn;
 use serde::{Deserialize, Serialize};
@@ -228,17 +228,9 @@ impl FromStr for SiteHost {
     fn from_str(text: &str) -> Result<Self, InvalidSiteHost> {
         let text = text.trim();
         let invalid = || InvalidSiteHost(text.to_owned());
-        // An IPv6 address has a port only after brackets.
-        let (host, port) = match text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            Some((host, rest)) => (host, rest.strip_prefix(':')),
-            None if text.matches(':').count() == 1 => {
-                text.split_once(':').map_or((text, None), |(host, port)| (host, Some(port)))
-            }
-            None => (text, None),
-        };
-        let port = port.map_or(Ok(5432), str::parse).map_err(|_| invalid())?;
+        let HostAndPort { host, port } = HostAndPort::split(text).ok_or_else(invalid)?;
         HostAddress::parse(host).ok_or_else(invalid)?;
-        Ok(Self { host: host.to_owned(), port })
+        Ok(Self { host: host.to_owned(), port: port.unwrap_or(5432) })
     }
 }
 

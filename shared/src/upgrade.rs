@@ -135,7 +135,7 @@ pub struct UpgradePackage {
     pub bytes: u64,
 }
 
-/// What a keeper reports about versions. Older keepers omit it, and cannot upgrade.
+/// What a keeper reports about versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]

@@ -34,6 +34,18 @@ pub const fn serves(monitor: u32, keeper: u32) -> bool {
     keeper <= monitor && monitor - keeper <= 1
 }
 
+/// The release from which a running cluster can be upgraded to this one.
+pub const FORMER_RELEASE: &str = "0.5";
+
+/// Whether a program is older than that. Its protocol does not show it, since all releases up to 0.5.0 have protocol 1.
+pub fn is_before_former_release(product: &str) -> bool {
+    let numbers = |version: &str| -> Vec<u32> {
+        version.split('.').map_while(|number| number.parse().ok()).collect()
+    };
+    let own = numbers(product);
+    !own.is_empty() && own < numbers(FORMER_RELEASE)
+}
+
 impl fmt::Display for ProgramVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, product, protocol, schema } = self;
@@ -43,7 +55,14 @@ impl fmt::Display for ProgramVersion {
 
 #[cfg(test)]
 mod tests {
-    use super::serves;
+    use super::*;
+
+    #[test]
+    fn releases_are_compared_by_their_numbers() {
+        assert!(["0.1.0", "0.4.0-dev", "0.4.9"].into_iter().all(is_before_former_release));
+        let later = ["0.5.0-dev", "0.5.0", "0.10.0", "1.0.0", env!("CARGO_PKG_VERSION")];
+        assert!(!later.into_iter().any(is_before_former_release));
+    }
 
     #[test]
     fn a_monitor_serves_its_own_protocol_and_the_one_before() {

@@ -177,12 +177,12 @@ impl TwinWorld {
             rest: format!("{}:8008", host(machine.address)),
             identity: Some(NodeIdentity { formation, node_id: NODE, secret: SECRET.to_owned() }),
             unchanged: machine.announced == machine.address,
-            process: Some(KeeperProcess {
+            process: KeeperProcess {
                 id: keeper.id.clone(),
                 start,
                 since,
                 after: machine.last.clone(),
-            }),
+            },
             replaces: keeper.looked.as_ref().and_then(|(_, accepted)| accepted.clone()),
             ..request(1)
         })
@@ -226,7 +226,7 @@ impl TwinWorld {
     fn look(&mut self, number: usize) {
         let Some(machine) = self.machines.get(number) else { return };
         let Some(asked) = self.asks(machine) else { return };
-        let found = self.occupant(asked.process.as_ref().map(|process| process.id.as_str()));
+        let found = self.occupant(Some(&asked.process.id));
         let node = self.record.nodes.get(&NODE);
         let accepted = node.and_then(|node| node.process.as_ref()).map(|it| it.id.clone());
         if let Some(keeper) = self.machines.get_mut(number).and_then(|it| it.keeper.as_mut()) {
@@ -283,8 +283,7 @@ impl TwinWorld {
         };
         keeper.reports += 1;
         let report = NodeReport { seq: keeper.reports, ..NodeReport::of_new_node(&keeper.id) };
-        let is_unknown = node.process.is_none() || is_superseded(node, &report);
-        if is_unknown && self.mutation != Mutation::TakesTwins {
+        if is_superseded(node, &report) && self.mutation != Mutation::TakesTwins {
             return;
         }
         self.view.handle_report(&self.record, NODE, report, self.now);

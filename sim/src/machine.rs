@@ -9,6 +9,7 @@ use fsm::node::access::ClientAccess;
 use fsm::node::consent::RoleChange;
 use fsm::node::lease::PrimaryLease;
 use fsm::node::standstill::Standstill;
+use fsm::node::stored_right::StoredRight;
 use fsm::node::view::{PersistedState, ProvenAdmission};
 use fsm::node::{HookAnswer, LocalData, LocalView, LogEnd, PostmasterState};
 use shared::goal::PendingCommands;
@@ -49,10 +50,8 @@ pub struct SimMachine {
     pub persisted: Option<PersistedState>,
     /// The saved state before the newest assignment, for a mutation.
     pub persisted_before: Option<PersistedState>,
-    /// The keeper has claimed a lease, and the monitor has granted none since; durable.
-    pub claimed: bool,
-    /// See [`fsm::node::word::OwnWord::needs_mark`].
-    pub may_have_promised: bool,
+    /// Durable, like `persisted`.
+    pub stored_right: StoredRight,
     /// The newest one-shot commands that the keeper has carried out; durable.
     pub done: PendingCommands,
     /// Admission slots: the node and the ticket of each.
@@ -390,8 +389,7 @@ impl SimMachine {
             log: DiskLog::new(id),
             persisted: None,
             persisted_before: None,
-            claimed: false,
-            may_have_promised: false,
+            stored_right: StoredRight::default(),
             done: PendingCommands::default(),
             slots: BTreeSet::new(),
             control: TimelineId(1),
@@ -446,7 +444,7 @@ impl SimMachine {
             words: fsm::node::word::MemberWords::default(),
             word: fsm::node::word::OwnWord::starting(
                 self.persisted.as_ref(),
-                self.may_have_promised,
+                self.stored_right.may_have_promised,
                 Millis(now),
             ),
         });

@@ -102,7 +102,7 @@ impl SimMachine {
     /// The keeper's state is lost, including its completed commands. To the monitor this is a new keeper.
     pub(crate) fn lose_state(&mut self) {
         self.persisted = None;
-        self.claimed = false;
+        self.stored_right.confirm();
         self.done = PendingCommands::default();
     }
 }

@@ -145,7 +145,7 @@ impl SimWorld {
         } else {
             return None;
         };
-        // A cut is left to the rules that need no check, as with keepers of earlier releases.
+        // A cut is left to the rules that need no check.
         if self.is_open(upstream, port) || port == NodePort::Keeper && !self.is_checked(from) {
             return None;
         }

@@ -219,7 +219,7 @@ impl SimWorld {
         let waits = machine.server.waits();
         let now = Millis(machine.time(self.now));
         let over = machine.is_fenced(now.0);
-        let unguarded = !machine.is_guarded() || machine.claimed || over;
+        let unguarded = !machine.is_guarded() || machine.stored_right.has_claimed() || over;
         let is_promised = machine.right(now.0).is_some_and(|it| it.is_by(RightSource::Promises));
         let all = matches!(self.mutation, Mutation::NoLease | Mutation::StartsAlone);
         if !waits && unguarded && self.ledger.has_losses() && !all {

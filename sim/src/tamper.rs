@@ -85,7 +85,7 @@ impl SimWorld {
         if with_state {
             machine.persisted.clone_from(&old.persisted);
             machine.persisted_before = None;
-            machine.claimed = old.claimed;
+            machine.stored_right.lease = old.stored_right.lease;
             machine.done = old.done;
             machine.from_backup = old.from_backup;
         } else if let Some(persisted) = machine.persisted.as_mut()

@@ -38,7 +38,6 @@ impl SimWorld {
         let backups = BackupReport {
             can_back_up: true,
             can_restore: true,
-            can_discard: true,
             catalog: Some(vec![StoredBackup::default()]),
             tasks,
             ..BackupReport::default()

@@ -212,7 +212,7 @@ fn a_stale_position_still_shows_a_loss() {
     let (mut world, primary, standbys) = ahead(1 << 20, Mutation::None);
     let mut report = world.monitor.view.report(primary).unwrap().clone();
     report.seq += 100;
-    report.is_stale = Some(true);
+    report.is_stale = true;
     report.postgres.lsn = Some(Lsn(1 << 30));
     assert!(world.monitor.handle_report(primary, report, world.monitor_now()));
     world.crash_host(primary);
@@ -223,16 +223,16 @@ fn a_stale_position_still_shows_a_loss() {
 /// Its WAL disk has failed, and its keeper starts it again and again.
 #[test]
 fn a_primary_that_only_starts_has_written_nothing_more() {
-    assert!(is_replaced_after_report_without_position(Some(false)));
+    assert!(is_replaced_after_report_without_position(false));
 }
 
-/// C67: its report is the same for a server that runs and does not answer.
+/// C67: a server that runs and does not answer may have written any amount.
 #[test]
-fn an_older_keeper_cannot_say_so() {
-    assert!(!is_replaced_after_report_without_position(None));
+fn a_stale_report_without_a_position_prevents_the_failover() {
+    assert!(!is_replaced_after_report_without_position(true));
 }
 
-fn is_replaced_after_report_without_position(is_stale: Option<bool>) -> bool {
+fn is_replaced_after_report_without_position(is_stale: bool) -> bool {
     let (mut world, primary, standbys) = ahead(1 << 30, Mutation::None);
     let mut report = world.monitor.view.report(primary).unwrap().clone();
     report.seq += 100;
@@ -341,17 +341,6 @@ fn a_detached_primary_is_not_taken_for_lost() {
     let status = fsm::explain::status::status(&world.monitor.snapshot(world.monitor_now()));
     let text = status.summary.unwrap().text;
     assert!(text.contains("pgtandem-keeper attach") && !text.contains("data-loss"), "{text}");
-}
-
-#[test]
-fn status_names_a_keeper_that_cannot_turn_its_receiver_off() {
-    let settings = GroupSettings { is_keeper_receiver_off: true, ..GroupSettings::default() };
-    let (mut world, _, standbys) = formed(3, settings, Mutation::None);
-    let evidence = world.monitor.view_mut().nodes.get_mut(&standbys[0]).unwrap();
-    evidence.report.as_mut().unwrap().is_stale = None;
-    let status = fsm::explain::status::status(&world.monitor.snapshot(world.monitor_now()));
-    let warnings = status.nodes.iter().flat_map(|node| &node.warnings);
-    assert_eq!(warnings.filter(|text| text.contains("keeper-receiver")).count(), 1);
 }
 
 /// C67: the keeper of A hangs when it stores its seal, and A commits for the rest of its lease.

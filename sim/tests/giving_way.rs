@@ -47,6 +47,15 @@ fn a_candidate_hangs_at_each_step() {
 }
 
 #[test]
+fn explain_names_the_sync_set_of_the_elected_node() {
+    let (world, [_, first, _]) = elected();
+    let said = fsm::explain::explain(&world.monitor.snapshot(world.monitor_now()), None).sentences;
+    let name = world.monitor.record.name_of(first);
+    let sync = said.iter().find(|text| text.starts_with("commits")).unwrap();
+    assert!(sync.starts_with("commits will wait for ANY 1") && !sync.contains(&name), "{said:?}");
+}
+
+#[test]
 fn candidates_that_both_hang_take_turns_ever_more_slowly() {
     let (mut world, [_, first, second]) = elected();
     for id in [first, second] {

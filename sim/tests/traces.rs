@@ -267,7 +267,8 @@ fn a_claim_is_made_good_by_an_answer_to_a_later_report() {
     drop(world.keeper_turn(primary));
     world.now += 10;
     world.crash_postgres(primary);
-    let claimed = |world: &SimWorld| world.machines.get(primary).unwrap().claimed;
+    let claimed =
+        |world: &SimWorld| world.machines.get(primary).unwrap().stored_right.has_claimed();
     assert!(claimed(&world));
     let report = world.messages.pop().unwrap();
     let answered = |world: &mut SimWorld, report: WorldMessage| {

@@ -101,7 +101,7 @@ story_install() {
 # The chart and the programs of 0.3.0 are upgraded under load, in a namespace of their own.
 story_from_release() {
   local SITE=former password
-  git -C "$ROOT" archive --prefix released/ c8672615:deploy/chart | tar -x -C "$LAB"
+  git -C "$ROOT" archive --prefix released/ 529b6513:deploy/chart | tar -x -C "$LAB"
   CHART=$LAB/released install_site --set site.name=,backup.s3.path=/former,image=localhost/pgtandem:released
   whole
   read_uris

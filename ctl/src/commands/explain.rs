@@ -38,7 +38,7 @@ impl ExplainCommand {
         let client = context.client()?;
         let explanation = client.explain_if_dies(&context.formation, &self.if_dies).await?;
         let foreseen = explanation.prediction.ok_or_else(|| {
-            let message = "this monitor is too old for predictions: upgrade it";
+            let message = "the monitor has sent no prediction";
             CommandFailure::new(CommandExit::Internal, "no_prediction", message)
         })?;
         prediction::show(context, &foreseen)?;

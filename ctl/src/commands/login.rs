@@ -44,10 +44,8 @@ impl LoginCommand {
         let mut logins = StoredLogins::load().unwrap_or_default();
         let token = token.trim().to_owned();
         let mut login = StoredLogin { monitor: monitor.clone(), token, listed: Vec::new() };
-        // Monitors of the first release have no list.
-        if let Ok(list) = client.monitor_list().await
-            && list.monitors.len() > 1
-        {
+        let list = client.monitor_list().await?;
+        if list.monitors.len() > 1 {
             login.learn(&list);
         }
         logins.add(login);

@@ -8,12 +8,12 @@ use crate::context::CommandContext;
 use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use redaction::ReportSecrets;
 use serde_json::json;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::{fs, io};
 use tempfile::NamedTempFile;
 
 /// The limit of each part. Of a longer one the end stays.
@@ -94,23 +94,16 @@ impl ReportCommand {
 }
 
 fn write(file: &NamedTempFile, directory: &str, parts: &[(String, String)]) -> io::Result<()> {
-    let scratch = tempfile::tempdir_in(file.path().with_file_name(""))?;
-    let dir = scratch.path().join(directory);
-    fs::DirBuilder::new().mode(0o700).create(&dir)?;
+    let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
+    let mut header = tar::Header::new_gnu();
+    header.set_mtime(chrono::Utc::now().timestamp().cast_unsigned());
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mode(0o600);
     for (name, text) in parts {
-        fs::write(
-            dir.join(name),
-            text.as_bytes().split_at(text.len().saturating_sub(PART_BYTES)).1,
-        )?;
+        let (_, end) = text.as_bytes().split_at(text.len().saturating_sub(PART_BYTES));
+        header.set_size(u64::try_from(end.len()).map_err(io::Error::other)?);
+        archive.append_data(&mut header, format!("{directory}/{name}"), end)?;
     }
-    let mut tar = Command::new("tar");
-    tar.args(["-czf", "-", directory]).current_dir(scratch.path()).stdout(file.reopen()?);
-    let output =
-        tar.output().map_err(|error| io::Error::other(format!("cannot run tar: {error}")))?;
-    if !output.status.success() {
-        return Err(io::Error::other(
-            String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; "),
-        ));
-    }
-    Ok(())
+    archive.into_inner()?.finish().map(drop)
 }

@@ -51,11 +51,6 @@ impl TokenCommand {
                 let expires_in_s = expires.map(|ms| ms.div_ceil(1000));
                 let wanted = CreateToken { role, expires_in_s };
                 let created = client.create_token(formation, &wanted).await?;
-                if created.role != role {
-                    client.revoke_token(formation, &created.id).await?;
-                    let message = "this monitor has no tokens for operators: upgrade it first";
-                    return Err(CommandFailure::new(CommandExit::Refused, "protocol", message));
-                }
                 if role != TokenRole::Join && formation.as_str() != "default" {
                     output::note("note: this token is valid for all clusters of these monitors");
                 }

@@ -1,22 +1,24 @@
 //! What `setup` has done on this host: which files and services are its own, and how far the node has come.
 
-mod earlier;
+mod stored;
 
 use super::plan::facts::HostStage;
 use super::unusable;
 use crate::failure::CommandFailure;
-pub use earlier::EarlierRecord;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
+pub use stored::EarlierRecord;
 
 const FILE: &str = "etc/pgtandem/applied.json";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AppliedRecord {
+    #[serde(skip_deserializing)]
+    format: stored::AppliedFormat,
     /// This host, as the file has named it.
     pub host: String,
     /// The hashes of the contents that were written. A file with another one was changed by the operator.
@@ -45,7 +47,7 @@ impl AppliedRecord {
         let path = root.join(FILE);
         match content(&path)?.trim() {
             "" => Ok(Self::default()),
-            text => serde_json::from_str(text).map(Self::with_stage).map_err(|error| {
+            text => stored::open(text).map_err(|error| {
                 unusable(format!("cannot use {}: {error}; delete it", path.display()))
             }),
         }
@@ -80,7 +82,7 @@ pub fn content(path: &Path) -> Result<String, CommandFailure> {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(unusable(format!("cannot read {}: {error}", path.display())))
         }
-        read => Ok(String::from_utf8_lossy(&read.unwrap_or_default()).into_owned()),
+        read => Ok(program::input::text(&read.unwrap_or_default()).into_owned()),
     }
 }
 

@@ -14,20 +14,18 @@ use shared::api::{
     DeclarationRequest, GroupStatus, HealthLevel, MonitorRole, MonitorState, NodeStatus,
     OperatorAction,
 };
+use shared::host::host_port;
 use shared::ids::FormationId;
 use shared::report::NodeReport;
 use shared::state::NodeState;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// Enough for a lost packet or two.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
-/// The first release whose monitors take declarations.
-const FIRST_WITH_DECLARATIONS: [u32; 2] = [0, 5];
 
 pub struct LiveCluster<'a> {
     pub file: &'a ClusterFile,
@@ -139,24 +137,6 @@ pub async fn preview(
     formation: &FormationId,
     request: &DeclarationRequest,
 ) -> Result<DeclarationAnswer, CommandFailure> {
-    let is_older = |version: &String| {
-        version
-            .split('.')
-            .map_while(|number| number.parse::<u32>().ok())
-            .lt(FIRST_WITH_DECLARATIONS)
-    };
-    if client
-        .monitor_list()
-        .await?
-        .monitors
-        .iter()
-        .filter_map(|monitor| monitor.version.as_ref())
-        .any(is_older)
-    {
-        let changes_values =
-            request.former.as_ref().is_some_and(|former| *former != request.declaration);
-        return Ok(DeclarationAnswer::Unsupported { changes_values });
-    }
     let action = OperatorAction::Declare {
         request: Box::new(DeclarationRequest { dry_run: true, ..request.clone() }),
     };
@@ -216,12 +196,8 @@ struct NodeDocument {
 }
 
 async fn report_at(host: &str, port: u16) -> Option<Box<NodeReport>> {
-    let mut stream = TcpStream::connect((host, port)).await.ok()?;
-    stream.write_all(b"GET /node HTTP/1.0\r\nHost: keeper\r\n\r\n").await.ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.ok()?;
-    let (_, body) = answer.split_once("\r\n\r\n")?;
-    serde_json::from_str(body).ok().map(|node: NodeDocument| node.report)
+    let answer = net::keeper_call::get(&host_port(host, port), "/node", None).await.ok()?;
+    answer.document().map(|node: NodeDocument| node.report)
 }
 
 fn is_rejection(failure: &CommandFailure) -> bool {

@@ -67,12 +67,12 @@ impl DeclareTask<'_> {
         if !status.writable && status.standby_cluster.is_none() {
             return Ok(DeclarationAnswer::Later("no node takes writes yet".to_owned()));
         }
-        // An older monitor would reject a setting that it does not know.
+        // During an upgrade, a monitor of the former release would reject a setting that it does not know.
         let version = env!("CARGO_PKG_VERSION");
         let monitors = self.client.monitor_list().await?.monitors;
         if monitors.iter().filter_map(|monitor| monitor.version.as_ref()).any(|own| own != version)
         {
-            return Ok(DeclarationAnswer::Unsupported { changes_values: true });
+            return Ok(DeclarationAnswer::Later("one runs another release".to_owned()));
         }
         preview(&self.client, self.formation, &self.request).await
     }
@@ -91,9 +91,6 @@ impl SetupTask for DeclareTask<'_> {
                 }
             }
             Ok(DeclarationAnswer::Later(cause)) => agenda.wait(Awaited::Monitors, &cause),
-            Ok(DeclarationAnswer::Unsupported { .. }) => {
-                agenda.wait(Awaited::Monitors, "one runs another release");
-            }
             Ok(DeclarationAnswer::Forbidden) => {
                 agenda.refuse(refused("forbidden", "this needs the token of an admin"));
             }

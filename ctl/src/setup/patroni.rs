@@ -21,6 +21,7 @@ use crate::failure::CommandFailure;
 use config::yaml;
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use shared::host::HostAndPort;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -57,11 +58,7 @@ impl PatroniMember {
     }
 
     pub fn address(&self) -> (&str, Option<u16>) {
-        let with_port =
-            self.host.rsplit_once(':').filter(|it| !it.0.contains(':') || it.0.ends_with(']'));
-        let (host, port) =
-            with_port.map_or((self.host.as_str(), None), |it| (it.0, it.1.parse().ok()));
-        (host.trim_matches(['[', ']']), port)
+        HostAndPort::split(&self.host).map_or((&self.host, None), |parts| (parts.host, parts.port))
     }
 
     /// Its name as that of a node.

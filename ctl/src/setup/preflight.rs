@@ -9,6 +9,7 @@ use postgres::datadir::DataDir;
 use postgres::outside::{OutsideAnswer, OutsidePrimary};
 use postgres::owner::SystemUser;
 use postgres::programs::{PostgresProgram, ProgramDirectory};
+use shared::host::HostAndPort;
 use std::fs;
 use std::io::Write as _;
 use std::net::TcpListener;
@@ -203,8 +204,8 @@ fn check_on_host(key: &str, value: &str) -> std::io::Result<()> {
     if ["tls-cert", "tls-key", "tls-ca", "rest-cert", "rest-key"].contains(&key) {
         fs::File::open(value)?;
     }
-    if let ("listen" | "rest-listen", Some((address, _))) = (key, value.rsplit_once(':'))
-        && TcpListener::bind(format!("{address}:0"))?.local_addr()?.ip().is_loopback()
+    if let ("listen" | "rest-listen", Some((host, _))) = (key, HostAndPort::of_listener(value))
+        && TcpListener::bind((host, 0))?.local_addr()?.ip().is_loopback()
     {
         return Err(std::io::Error::other("the other hosts cannot reach it"));
     }

@@ -12,6 +12,7 @@ use net::token::TokenText;
 use serde_json::{Value, json};
 use shared::api::{CreateToken, TokenRole};
 use std::path::{Path, PathBuf};
+use toml_edit::{DocumentMut, Item, TomlError};
 
 #[derive(Debug, clap::Args)]
 pub struct SecretsOptions {
@@ -28,25 +29,18 @@ impl SecretsOptions {
         let (client, _) = cluster.connect().await?;
         let path = file.secrets_file.as_ref().unwrap_or(&self.file);
         let listed = client.tokens(&cluster.formation).await?;
-        let mut text = content(path)?;
-        for (role, former) in [
-            (TokenRole::Join, Some(&file.secrets.join_token)),
-            (TokenRole::Admin, file.secrets.admin_token.as_ref()),
-        ] {
+        let name = path.display().to_string();
+        let mut document: DocumentMut = content(path)?.parse().map_err(|error: TomlError| {
+            unusable(format!("cannot edit {name}: {}; put its values in quotes", error.message()))
+        })?;
+        for (role, key) in [(TokenRole::Join, "join-token"), (TokenRole::Admin, "admin-token")] {
             let created = client
                 .create_token(&cluster.formation, &CreateToken { role, expires_in_s: None })
                 .await?;
             let token = created.token.ok_or_else(|| unusable("the monitor has sent no token"))?;
-            text = match former {
-                Some(former) => text.replace(former.trim(), &token),
-                None => {
-                    host_files::line("admin-token", Some(token))
-                        + text.trim_start_matches('\u{feff}')
-                }
-            };
+            set(&mut document, key, &token);
         }
-        let name = path.display().to_string();
-        crate::user_file::replace(path, text.as_bytes(), 0o600)
+        crate::user_file::replace(path, document.to_string().as_bytes(), 0o600)
             .map_err(|error| unusable(format!("cannot write {name}: {error}")))?;
         let mut former: Vec<_> = file.secrets.tokens().into_iter().map(|token| token.id).collect();
         former.retain(|id| listed.iter().any(|known| known.id == *id));
@@ -55,6 +49,19 @@ impl SecretsOptions {
         )];
         lines.extend(former.iter().map(|id| format!("then run `pgtandem token revoke {id}`")));
         Ok((json!({ "file": name, "former_tokens": former }), lines.join("\n")))
+    }
+}
+
+/// Sets a value of the top level, and keeps the comments around it.
+fn set(document: &mut DocumentMut, key: &str, text: &str) {
+    let mut value = toml_edit::Value::from(text);
+    let entry = document.iter_mut().find(|(name, _)| name.replace('_', "-") == key);
+    match entry.and_then(|(_, item)| item.as_value_mut()) {
+        Some(former) => {
+            *value.decor_mut() = former.decor().clone();
+            *former = value;
+        }
+        None => drop(document.insert(key, Item::Value(value))),
     }
 }
 

@@ -40,13 +40,10 @@ pub fn readiness(group: &GroupSnapshot<'_>, check: Option<u64>) -> GroupReadines
             text: format!("{name}: {}", it.text),
         }));
         let reported = group.report(*id).into_iter().flat_map(|it| it.warnings.iter().cloned());
-        let is_older = group.report(*id).is_some_and(|report| report.readiness.is_none());
-        let older = is_older.then(|| "its keeper checks nothing; upgrade it".to_owned());
         let own = reported
             .chain(group.settings_warnings(*id))
             .chain(group.further_rule(*id))
-            .chain(group.closed_keeper(*id))
-            .chain(older);
+            .chain(group.closed_keeper(*id));
         warnings.extend(own.map(|text| format!("{name}: {text}")));
         warnings.extend(group.distance_warning(*id));
         if record.primary != Some(*id) {

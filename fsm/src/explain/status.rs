@@ -358,10 +358,6 @@ fn reported_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth)
     if group.record.primary == Some(id) {
         warnings.extend(group.address_advice());
     }
-    // Keepers that have the setting report this field too.
-    if group.record.settings.is_keeper_receiver_off && report.is_stale.is_none() {
-        warnings.push("its keeper ignores the setting keeper-receiver: upgrade it".to_owned());
-    }
     warnings.extend(group.closed_ports(id));
     warnings.extend(group.closed_keeper(id));
     warnings.extend(long_replay(group, id).map(|replay| {

@@ -11,7 +11,7 @@ use shared::report::ArchiveWork;
 const MOST_CHOICES: usize = 5;
 
 impl<'a> GroupSnapshot<'a> {
-    /// `None` for a keeper without an archive, or of an earlier release.
+    /// `None` for a keeper without an archive.
     pub(crate) fn backup_report(&self, id: NodeId) -> Option<&'a BackupReport> {
         self.report(id)?.archive.as_ref()?.backups.as_deref()
     }

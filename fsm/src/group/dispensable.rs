@@ -5,7 +5,7 @@ use super::eligibility::has_data;
 use super::record::GroupPhase;
 use super::snapshot::GroupSnapshot;
 use shared::ids::NodeId;
-use shared::report::{KeptData, NodeReport};
+use shared::report::KeptData;
 
 impl GroupSnapshot<'_> {
     /// Why the group may still need the data of this node.
@@ -39,7 +39,7 @@ impl GroupSnapshot<'_> {
 
     /// Why only an operator may discard the data of this node. The record has it for a node that does not report.
     pub fn kept_data(&self, id: NodeId) -> Option<KeptData> {
-        self.report(id).and_then(NodeReport::kept_data).or(self.node(id)?.kept)
+        self.report(id).and_then(|report| report.kept).or(self.node(id)?.kept)
     }
 
     /// Whether the primary has served with all its data since the last report of another node.

@@ -60,8 +60,6 @@ pub(crate) enum Ineligible {
     Stopping,
     /// Its `pre_promote` hook refuses, for this reason.
     Vetoed(String),
-    /// Its keeper is of a release without cascading.
-    OldKeeper,
     /// It needs data that only the primary has.
     NeedsPrimary,
     /// It has a `replay-delay`.
@@ -126,7 +124,6 @@ const FACTS: &[(Fact, &[NodeJob])] = {
             &[Candidate, NamedCandidate, Successor, SwitchoverTarget, SyncStandby, Upstream],
         ),
         (vetoed, &[Candidate, NamedCandidate, Successor, SwitchoverTarget]),
-        (old_keeper, &[Upstream, Downstream]),
         (needs_primary, &[Downstream]),
         (delayed, &[Candidate, NamedCandidate, Successor, SwitchoverTarget, Upstream]),
         (priority, &[Candidate, Successor]),
@@ -187,9 +184,6 @@ impl Ineligible {
             Self::Stopping => format!("the keeper of {name} was asked to stop"),
             Self::Vetoed(why) => {
                 format!("the pre_promote hook of {name} rejects the promotion: {why}")
-            }
-            Self::OldKeeper => {
-                format!("the keeper of {name} does not support cascading; upgrade it")
             }
             Self::NeedsPrimary => format!("{name} needs data that only the primary has"),
             Self::Delayed => format!(
@@ -294,10 +288,6 @@ pub(crate) fn stopping(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligib
 
 fn vetoed(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
     group.report(id)?.vetoes.clone().map(Ineligible::Vetoed)
-}
-
-fn old_keeper(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {
-    (!group.report(id)?.cascades).then_some(Ineligible::OldKeeper)
 }
 
 fn needs_primary(group: &GroupSnapshot<'_>, id: NodeId) -> Option<Ineligible> {

@@ -40,26 +40,12 @@ impl GroupSnapshot<'_> {
         })
     }
 
-    /// Why a change of the primary must leave a timeline number out in any case.
-    pub(crate) fn why_skips(&self) -> Option<String> {
-        if self.record.site.is_some() {
-            return Some("sites use different numbers".to_owned());
-        }
-        // The keepers that report their readiness also recognise a promotion by hand.
-        let is_older = |id: &&NodeId| self.report(**id).is_some_and(|it| it.readiness.is_none());
-        let older = self.record.nodes.keys().find(is_older)?;
-        Some(format!("the keeper of {} is of an earlier release", self.record.name_of(*older)))
-    }
-
     /// A warning if the next change of the primary would end a plain restore from streamed WAL.
     pub(crate) fn stream_without_histories(&self) -> Option<String> {
-        let why = self.why_skips()?;
-        if !self.is_streamed() {
+        if self.record.site.is_none() || !self.is_streamed() {
             return None;
         }
-        Some(format!(
-            "a change of the primary leaves a timeline number out, since {why}: a restore from the WAL that pg_receivewal or Barman stream needs the number of the newest timeline as recovery_target_timeline"
-        ))
+        Some("a change of the primary leaves a timeline number out, since sites use different numbers: a restore from the WAL that pg_receivewal or Barman stream needs the number of the newest timeline as recovery_target_timeline".to_owned())
     }
 
     /// A sentence about the slots of the primary that an upgrade from this version does not keep.

@@ -50,8 +50,7 @@ impl GroupSnapshot<'_> {
     pub fn observed_terms(&self, id: NodeId) -> ObservedTerms {
         ObservedTerms {
             is_set_back: self.record.primary == Some(id) && self.is_primary_set_back(),
-            may_follow: self.report(id).is_some_and(|report| report.follows_archives)
-                && !self.awaits_other_copy(id),
+            may_follow: self.report(id).is_some() && !self.awaits_other_copy(id),
             may_stop: self.may_stop(id),
             settings: self.settings_of(id),
         }
@@ -177,7 +176,7 @@ fn backup(record: &GroupRecord) -> MonitorBackup {
         paused: record.paused.is_some(),
         nodes: record.nodes.iter().map(|(id, node)| (*id, policy(node))).collect(),
         next_node: record.next_node,
-        demands_standby: record.demands_standby(),
+        demands_standby: record.demands_standby,
         standby_of: record.standby_cluster().map(|cluster| cluster.of.clone()),
         follows_outside: record.follows_outside(),
         is_way_back: record.is_on_way_back(),

@@ -9,6 +9,7 @@ use crate::Now;
 use shared::api::{ApiError, ErrorReason, JoinRequest};
 use shared::event::EventKind;
 use shared::goal::{CascadeState, CertifiedServers, PendingCommands};
+use shared::host::{HostAndPort, host_port};
 use shared::ids::{NodeId, NodeName, SystemIdentifier};
 use shared::report::DataState;
 use shared::settings::NodePreferences;
@@ -125,11 +126,10 @@ fn check_unique(
 /// The address of a keeper's REST interface after its host has changed. It is kept if it differs from the address of
 /// PostgreSQL.
 pub(crate) fn rest_at(rest: &str, from: &str, to: &str) -> String {
-    let bracketed = |host: &str| {
-        if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
-    };
-    let port = rest.strip_prefix(&bracketed(from)).and_then(|rest| rest.strip_prefix(':'));
-    port.map_or_else(|| rest.to_owned(), |port| format!("{}:{port}", bracketed(to)))
+    match HostAndPort::of_listener(rest) {
+        Some((host, port)) if host == from => host_port(to, port),
+        Some(_) | None => rest.to_owned(),
+    }
 }
 
 fn known(
@@ -152,7 +152,7 @@ fn known(
     check_replaced(node, request)?;
     let next = if request.unchanged && !has_moved(node, request) {
         let rest = rest_at(&request.rest, &request.host, &node.host);
-        NodeRecord { rest, process: request.process.clone(), ..node.clone() }
+        NodeRecord { rest, process: Some(request.process.clone()), ..node.clone() }
     } else {
         check_unique(record, request, Some(id))?;
         let next = addressed(node, request);
@@ -183,8 +183,7 @@ fn known(
 /// The monitor looked for the former process before this call, and may have accepted another process since.
 fn check_replaced(node: &NodeRecord, request: &JoinRequest) -> Result<(), ApiError> {
     let accepted = node.process.as_ref().map(|process| &process.id);
-    let joining = request.process.as_ref().map(|process| &process.id);
-    if accepted == joining || accepted == request.replaces.as_ref() {
+    if accepted == Some(&request.process.id) || accepted == request.replaces.as_ref() {
         return Ok(());
     }
     let message = format!("another keeper process of {} has just joined; try again", node.name);
@@ -193,9 +192,7 @@ fn check_replaced(node: &NodeRecord, request: &JoinRequest) -> Result<(), ApiErr
 
 /// Whether the node has moved since this record was written. If so, the record is an old copy (rule 14).
 fn has_moved(node: &NodeRecord, request: &JoinRequest) -> bool {
-    let known = node.process.as_ref().map(|process| process.since);
-    let reported = request.process.as_ref().map(|process| process.since);
-    known.is_some() && reported > known
+    node.process.as_ref().is_some_and(|known| request.process.since > known.since)
 }
 
 fn addressed(node: &NodeRecord, request: &JoinRequest) -> NodeRecord {
@@ -205,7 +202,7 @@ fn addressed(node: &NodeRecord, request: &JoinRequest) -> NodeRecord {
         port: request.port,
         rest: request.rest.clone(),
         preferences: NodePreferences { zone: request.zone.clone(), ..node.preferences },
-        process: request.process.clone(),
+        process: Some(request.process.clone()),
         ..node.clone()
     }
 }
@@ -334,7 +331,7 @@ fn new_node(record: &GroupRecord, request: &JoinRequest, secret: &str, now: Now)
         absent: false,
         admission: record.ticket,
         joined: Some(record.revision.next()),
-        process: request.process.clone(),
+        process: Some(request.process.clone()),
         stateless_keeper: None,
         maintenance: false,
         dropping: false,

@@ -52,8 +52,7 @@ impl GroupView {
         let (true, Some(report)) = (record.primary == Some(id), self.report(id)) else { return };
         let postgres = &report.postgres;
         let has_server = postgres.running || postgres.pid.is_some();
-        // An older keeper does not say whether a server without a position is only starting.
-        let is_stale = report.is_stale.unwrap_or(has_server && postgres.lsn.is_none());
+        let is_stale = report.is_stale;
         if postgres.in_recovery != Some(true)
             && report.early_fork.is_none()
             && let Some((timeline, lsn)) = postgres.timeline.zip(postgres.lsn)
@@ -249,7 +248,7 @@ impl GroupSnapshot<'_> {
         let Some(evidence) = self.view.nodes.get(&old) else { return false };
         let is_down = evidence.report.as_ref().is_some_and(|report| {
             let has_server = report.postgres.running || report.postgres.pid.is_some();
-            report.failed.is_some() && report.is_stale == Some(false) && !has_server
+            report.failed.is_some() && !report.is_stale && !has_server
         });
         is_down && evidence.reported_at >= self.view.leases_end && !self.is_sealed(old)
     }

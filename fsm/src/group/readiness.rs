@@ -11,7 +11,7 @@ use shared::report::{FailedCondition, NodeReadiness, ReadyCondition, RuleDigest,
 use std::collections::BTreeMap;
 
 impl<'a> GroupSnapshot<'a> {
-    /// `None` for a keeper of an earlier release.
+    /// `None` before the first report.
     pub(crate) fn readiness(&self, id: NodeId) -> Option<&'a NodeReadiness> {
         self.report(id)?.readiness.as_deref()
     }

@@ -15,6 +15,7 @@ pub mod phase;
 mod site;
 mod standby_cluster;
 mod standbys;
+mod stored;
 mod upgrade;
 
 pub use application::PendingApplication;
@@ -47,7 +48,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The durable state of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct GroupRecord {
+    /// See `stored`.
+    #[serde(skip_deserializing)]
+    pub format: stored::RecordFormat,
     /// The formation.
     pub formation: FormationId,
     /// The group within it.
@@ -115,9 +120,8 @@ pub struct GroupRecord {
     #[serde(default)]
     pub skipped: Vec<SkippedNumbers>,
     /// Two standbys have been available at once. If no number is configured, each commit then waits for one standby,
-    /// even if none is available. `None` in a record of a release that used the number of nodes.
-    #[serde(default)]
-    pub demands_standby: Option<bool>,
+    /// even if none is available.
+    pub demands_standby: bool,
     /// The nodes that report to another monitor and have not reported to this one since.
     #[serde(default)]
     pub other_monitors: BTreeMap<NodeId, OtherMonitor>,
@@ -196,6 +200,7 @@ impl GroupRecord {
     /// The record of a group without nodes.
     pub fn new(formation: FormationId, group: GroupId, settings: GroupSettings) -> Self {
         Self {
+            format: stored::RecordFormat::default(),
             formation,
             group,
             revision: Revision(1),
@@ -223,7 +228,7 @@ impl GroupRecord {
             paused: None,
             earlier_lease_ms: 0,
             skipped: Vec::new(),
-            demands_standby: Some(false),
+            demands_standby: false,
             other_monitors: BTreeMap::new(),
             site: None,
             archive: None,

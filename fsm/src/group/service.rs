@@ -7,27 +7,17 @@
 //! the old primary out, like a dead one, unless the others cannot elect. If other nodes reach a primary that does not
 //! report, the election waits for its lease, so that two nodes never answer 200 to `/primary`.
 //!
-//! - The primary **has no keeper** for 1.4 × `node-timeout`. Evidence: its host answers and its keeper does not, while
-//!   a load balancer checks the standbys or the spec is changing. The others do better if enough standbys remain.
-//! - The primary **is isolated** for 1.4 × `node-timeout`. Evidence: it does not report; and no standby streams, or
-//!   only its keeper answers. The others always do better.
-//! - The primary **gets no new connections** for `node-timeout`. Evidence: each standby begins a TCP connection once in
-//!   `node-timeout`; all fail, and they are at least two. With one synchronous standby, the monitor's probe is the
-//!   second. The others do better if a standby or that probe reaches a candidate.
-//! - The primary **is not checked by load balancers** for `node-timeout`. Evidence: HAProxy asks a standby and not the
-//!   primary; or no check comes from another host, and no standby reaches its keeper. The others do
-//!   better if a candidate is checked.
-//! - The primary **has no link for the virtual IP** for `node-timeout`. Evidence: its keeper reports that. The others do
-//!   better if a candidate has one.
-//! - The primary **has a full disk** for `node-timeout`. Evidence: less than 1 MB, or no inode. The others do better if
-//!   a candidate has space, and enough standbys remain.
-//! - The primary **gets no WAL confirmed** for 2 × `node-timeout`. Evidence: no standby advances, and at least two are
-//!   healthy. The others do better if this primary or the one before it has committed.
-//! - The primary **has an unsteady link** for `node-timeout`. Evidence: its reports are late repeatedly, and none of
-//!   them shows commits. The others do better if the same holds, and enough standbys remain.
-//! - The primary **comes and goes** for an eighth of the last 20 × `node-timeout`. Evidence: neither the monitor nor a
-//!   peer has reached it, at least three times, and it is away again. The others do better if a candidate was never
-//!   away in that time, and enough standbys remain.
+//! | the primary | for so many `node-timeout` | evidence | the others do better if |
+//! |---|---|---|---|
+//! | has no keeper | 1.4 | its host answers and its keeper does not, while a load balancer checks the standbys or the spec is changing | enough standbys remain |
+//! | is isolated | 1.4 | it does not report; and no standby streams, or only its keeper answers | always |
+//! | gets no new connections | 1 | each standby begins a TCP connection once in that time; all fail, and they are at least two. With one synchronous standby, the monitor's probe is the second | a standby or that probe reaches a candidate |
+//! | is not checked by load balancers | 1 | HAProxy asks a standby and not the primary; or no check comes from another host, and no standby reaches its keeper | a candidate is checked |
+//! | has no link for the virtual IP | 1 | its keeper reports that | a candidate has one |
+//! | has a full disk | 1 | less than 1 MB, or no inode | a candidate has space, and enough standbys remain |
+//! | gets no WAL confirmed | 2 | no standby advances, and at least two are healthy | this primary or the one before it has committed |
+//! | has an unsteady link | 1 | its reports are late repeatedly, and none of them shows commits | the same holds, and enough standbys remain |
+//! | comes and goes | an eighth of the last 20 | neither the monitor nor a peer has reached it, at least three times, and it is away again | a candidate was never away in that time, and enough standbys remain |
 
 use super::detector::NodeHealth;
 use super::eligibility::{NodeJob, disk_full, has_data};

@@ -35,8 +35,8 @@ pub(crate) fn without_node(record: &GroupRecord, id: NodeId) -> GroupRecord {
     next.forget_settings_of(id);
     // A group that the operator has reduced to one node grows again like a new one.
     let is_alone = next.nodes.len() == 1 && record.wanted_standbys() == 0;
-    let keeps_default = record.demands_standby() && !is_alone && !next.nodes.is_empty();
-    next.demands_standby = Some(keeps_default);
+    let keeps_default = record.demands_standby && !is_alone && !next.nodes.is_empty();
+    next.demands_standby = keeps_default;
     if next.nodes.is_empty() {
         // No data is left to protect; the next node begins a new cluster in a later epoch.
         next.primary = None;

@@ -45,11 +45,6 @@ impl<'a> GroupSnapshot<'a> {
 
     fn why_not_upgraded(&self, id: NodeId) -> Option<String> {
         let name = &self.node(id)?.name;
-        if self.report(id).is_some_and(|report| report.upgrade.is_none()) {
-            return Some(format!(
-                "the keeper of {name} cannot upgrade PostgreSQL; upgrade pgtandem there first"
-            ));
-        }
         let is_primary = self.record.primary == Some(id);
         let job = if is_primary { NodeJob::NamedCandidate } else { NodeJob::SwitchoverTarget };
         let why = self.ineligible(id, job)?;

@@ -30,7 +30,7 @@ impl ArchiveOwner {
         if assignment.site.is_some() {
             return !is_undeclared(persisted);
         }
-        // A monitor of an earlier release gives its groups no name.
+        // The monitor names a group after the first report of an archive.
         let Some(own) = &assignment.archive else { return true };
         match self {
             Self::Unknown | Self::Sites => false,

@@ -26,14 +26,10 @@ pub fn report(
         state: plan.state,
         data: data_state(&view.data),
         streaming: view.server.as_ref().is_some_and(|server| server.streaming),
-        cascades: true,
-        follows_archives: true,
         needs_primary: needs_primary(plan),
-        is_stale: Some(
-            view.process == PostmasterState::Running
-                && view.is_primary()
-                && measured.postgres.lsn.is_none(),
-        ),
+        is_stale: view.process == PostmasterState::Running
+            && view.is_primary()
+            && measured.postgres.lsn.is_none(),
         ..measured
     };
     let Some(persisted) = persisted else { return report };

@@ -12,6 +12,7 @@
 use super::lease::{PrimaryLease, TurnRight, needs_standbys};
 use super::virtual_ip::longest_suspension_ms;
 use crate::Millis;
+use serde::{Deserialize, Serialize};
 use shared::ids::NodeId;
 use shared::settings::GroupTimers;
 use shared::spec::SyncSpec;
@@ -23,7 +24,8 @@ const MOMENT: u64 = 4;
 const STOP: u64 = 20;
 
 /// What lets a primary serve. One is enough.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum RightSource {
     /// A lease that the monitor has granted, or the one that the keeper has claimed (rule 13).
     Lease,
@@ -38,7 +40,8 @@ pub enum RightSource {
 }
 
 /// Why a right ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum RightEnd {
     /// No source has renewed it.
     Expired,
@@ -80,7 +83,7 @@ pub struct RightFacts<'a> {
 /// The facts that decide what follows a right. They change neither its sources nor [`ServingRight::until`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GuardFacts {
-    /// By the options of the keeper.
+    /// What the options of the keeper allow.
     pub method: FenceMethod,
     /// When the keeper resumed after a pause during which the right had ended.
     pub woke: Option<Millis>,
@@ -95,7 +98,7 @@ pub struct GuardFacts {
 /// The right of a primary at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServingRight {
-    /// Its end; `None`: it has none.
+    /// The end of the right; `None` if it has none.
     pub until: Option<Millis>,
     /// When the guard has to act, so that PostgreSQL has stopped by the end.
     pub fence_at: Option<Millis>,
@@ -103,12 +106,22 @@ pub struct ServingRight {
     pub suspend_until: Option<Millis>,
     /// A suspended server may run again for a clean shutdown, since a commit that is under way still needs a standby.
     pub may_end_cleanly: bool,
-    /// Why it has ended, or would.
+    /// Why the right has ended, or would.
     pub end: RightEnd,
     sources: [(RightSource, Millis); 5],
-    /// The same as `fence_at`, without the moment for a keeper that was paused.
+    /// A primary may start until then: `fence_at`, without the moment for a keeper that was paused.
     start_before: Option<Millis>,
     now: Millis,
+}
+
+/// A right as the keeper's `/node` and `status` show it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RightStatus {
+    /// The first of the sources that let the primary serve.
+    By(RightSource),
+    /// It may not serve.
+    Ended(RightEnd),
 }
 
 /// The right of the primary with this lease.
@@ -149,7 +162,8 @@ pub fn right(lease: &PrimaryLease, facts: &RightFacts<'_>, now: Millis) -> Servi
 
 /// A suspension spares a short interruption the crash recovery. Clients wait meanwhile, also if another node has taken over.
 fn suspension_end(lease: &PrimaryLease, facts: &RightFacts<'_>, end: Millis) -> Option<Millis> {
-    let (guard, timers) = (facts.guard, facts.timers?);
+    let guard = facts.guard;
+    let timers = facts.timers?;
     let commits_alone = !needs_standbys(facts.in_force);
     // A new keeper judges by the managed file whether it may resume a server.
     let may_be_resumed = facts.is_overridden || guard.is_resumed_by_kernel;
@@ -190,6 +204,12 @@ impl ServingRight {
         self.sources.iter().any(|(own, end)| *own == source && self.now < *end)
     }
 
+    /// By what the primary serves, or why it does not.
+    pub fn status(&self) -> RightStatus {
+        let source = self.sources.iter().find(|(_, end)| self.now < *end);
+        source.map_or(RightStatus::Ended(self.end), |(source, _)| RightStatus::By(*source))
+    }
+
     /// Whether the other nodes show that none of them was elected. That confirms a claimed lease.
     pub fn is_proven(&self) -> bool {
         self.is_by(RightSource::Replies) || self.is_by(RightSource::Promises)
@@ -226,6 +246,25 @@ impl ServingRight {
     /// Whether a server without a right may still wait for one.
     pub fn may_stay_suspended(&self) -> bool {
         self.suspend_until.is_some_and(|until| self.now < until)
+    }
+}
+
+impl RightStatus {
+    /// A sentence for the operator; `None` for the usual lease.
+    pub fn text(self) -> Option<&'static str> {
+        Some(match self {
+            Self::By(RightSource::Lease) => return None,
+            Self::By(RightSource::Waiver) => {
+                "lease suspended: this primary serves without one until a monitor answers"
+            }
+            Self::By(RightSource::Replies) => {
+                "no monitor renews the lease: this primary serves because its standbys reply"
+            }
+            Self::By(RightSource::Promises | RightSource::Words) => {
+                "no monitor renews the lease: this primary serves because the other keepers rule out an election"
+            }
+            Self::Ended(end) => end.text(),
+        })
     }
 }
 

@@ -158,7 +158,7 @@ fn end(group: &GroupSnapshot<'_>, operation: &OperationRecord) -> Option<Operati
     if copies && let Some(why) = no_source(group) {
         return Some((OperationOutcome::Failed, why));
     }
-    if is_carried_out && let Some(why) = report.kept_data() {
+    if is_carried_out && let Some(why) = report.kept {
         let reason = format!("{name} keeps its old data: {}", kept::describe(why, name));
         return Some((OperationOutcome::Failed, reason));
     }

@@ -33,7 +33,10 @@ impl RequestContext<'_> {
         let archive = record.archive.as_ref().ok_or_else(no_archive)?;
         group.allows(WantedWork::Restore)?;
         let id = match record.primary.filter(|id| group.is_reporting(*id)) {
-            _ if in_place => self.discarder(self.node_to_overwrite()?)?,
+            _ if in_place => {
+                let id = self.node_to_overwrite()?;
+                self.abilities(id).map(|_| id)?
+            }
             Some(primary) => self.restorer(primary)?,
             None => self.spare_node(None)?,
         };

@@ -36,7 +36,7 @@ impl RequestContext<'_> {
         let group = &self.group;
         // Full disks may have begun an election that cannot end.
         let primary = group.record.primary.map_or_else(|| self.serving_primary(), Ok)?;
-        self.discarder(primary)?;
+        self.abilities(primary)?;
         let mut next = group.record.clone();
         let archive = next.archive.as_mut().ok_or_else(no_archive)?;
         if archive.open_gap().is_some() {
@@ -55,13 +55,6 @@ impl RequestContext<'_> {
             last.unwrap_or_default()
         );
         Ok(self.done(next, EventNote::new(EventKind::Backup, "operator", reason).about(primary)))
-    }
-
-    pub(super) fn discarder(&self, id: NodeId) -> Result<NodeId, ApiError> {
-        if !self.abilities(id)?.can_discard {
-            return Err(self.lacks(id, "is of an earlier release: upgrade it first"));
-        }
-        Ok(id)
     }
 
     pub(crate) fn verify_backup(&self, node: Option<&NodeName>) -> Result<RequestReply, ApiError> {
@@ -157,7 +150,7 @@ impl RequestContext<'_> {
         Ok(id)
     }
 
-    fn abilities(&self, id: NodeId) -> Result<&BackupReport, ApiError> {
+    pub(super) fn abilities(&self, id: NodeId) -> Result<&BackupReport, ApiError> {
         if !self.group.is_reporting(id) {
             let message =
                 format!("the keeper of {} does not report", self.group.record.name_of(id));

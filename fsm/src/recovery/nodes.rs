@@ -11,14 +11,14 @@ use shared::state::NodeState;
 /// Restores the operators' settings, as far as a keeper has saved them.
 pub(super) fn restore_settings(next: &mut GroupRecord, state: &RecoveredState<'_>, now: Now) {
     let Some(backup) = &state.newest.backup else {
-        // An earlier monitor release sent only the timers to its keepers.
+        // A keeper that was upgraded without a monitor may still have an assignment of 0.1.0, with only the timers.
         next.settings = next.settings.with_timers(&state.newest.timers);
-        next.demands_standby = None;
+        next.demands_standby = state.members.len() > 2;
         return;
     };
     next.settings = backup.settings.clone();
     next.postgres = backup.postgres.clone();
-    next.demands_standby = Some(backup.demands_standby);
+    next.demands_standby = backup.demands_standby;
     // A change of the site that was under way is cancelled together with its operation.
     next.site = state.newest.site.as_ref().map(|site| SiteRecord {
         name: site.name.clone(),
@@ -46,7 +46,6 @@ pub(super) fn restore_settings(next: &mut GroupRecord, state: &RecoveredState<'_
     next.next_node = next.next_node.max(backup.next_node);
     if backup.paused {
         let pause = next.paused.get_or_insert_with(|| AutomationPause::begin(now.wall));
-        // A keeper of an earlier release stores only the pause.
         pause.is_way_back |= backup.is_way_back;
     } else {
         next.paused = None;

@@ -22,7 +22,6 @@ impl RequestContext<'_> {
         if after == *before {
             return Ok(self.already("the access rules are so already"));
         }
-        self.supports_access_rules()?;
         let note = note(before, &after, by);
         let mut next = self.group.record.clone();
         next.postgres.hba = after;
@@ -57,7 +56,6 @@ impl RequestContext<'_> {
             application_rules(login, from, has_tls).map_err(bad)?
         };
         checked(&[record.postgres.hba.as_slice(), &rules].concat())?;
-        self.supports_access_rules()?;
         if let Some(id) = record.application.as_ref().map(|other| other.accepted.id) {
             let message = format!(
                 "operation {id} (app create) is in progress; `pgtandem cancel {id}` ends it"
@@ -75,16 +73,6 @@ impl RequestContext<'_> {
             Some(Box::new(PendingApplication { accepted, login: login.clone(), rules }));
         next.next_operation += 1;
         Ok(self.continued(next, id, EventNote::new(EventKind::Operation, "operator", reason)))
-    }
-
-    pub(super) fn supports_access_rules(&self) -> Result<(), ApiError> {
-        let is_older = |id: &_| self.group.report(*id).is_some_and(|it| it.readiness.is_none());
-        if let Some(id) = self.group.ids().find(is_older) {
-            let name = self.group.record.name_of(id);
-            let message = format!("the keeper of {name} does not support access rules; upgrade it");
-            return Err(ApiError::new(ErrorReason::ManagedSetting, message));
-        }
-        Ok(())
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) fn data_kept(context: &RuleContext<'_>) -> Option<RuleChange> {
                 || group.follows(*id)
                 || group.is_serving_primary(*id)
         };
-        let kept = report.kept_data();
+        let kept = report.kept;
         (kept != node.kept && (kept.is_some() || has_ended())).then_some((*id, kept))
     })?;
     let mut next = group.record.clone();

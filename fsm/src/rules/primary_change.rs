@@ -280,16 +280,11 @@ fn reserve_timeline(next: &mut GroupRecord, group: &GroupSnapshot<'_>) {
     let reports = group.view.nodes.values().filter_map(|evidence| evidence.report.as_ref());
     let seen = reports.filter_map(|report| report.postgres.timeline).max().unwrap_or_default();
     let highest = next.highest_timeline.max(seen);
-    let consecutive =
-        if group.is_streamed() && group.why_skips().is_none() { next.primary } else { None };
+    let consecutive = if group.is_streamed() && next.site.is_none() { next.primary } else { None };
     let free = TimelineId(highest.0.saturating_add(if consecutive.is_some() { 1 } else { 2 }));
     next.highest_timeline = next.site.as_ref().map_or(free, |site| site.own_timeline(free));
     let entry = LineageEntry::reserved(next.epoch, next.highest_timeline);
-    // Keepers before 0.3.0, which report no upgrades, count the bytes of an incomplete record too.
-    let report = next.primary.and_then(|id| group.report(id));
-    let is_exact = report.is_some_and(|report| report.upgrade.is_some());
-    let elected_at = if is_exact { next.elected_at } else { None };
-    next.lineage.0.push(LineageEntry { consecutive, elected_at, ..entry });
+    next.lineage.0.push(LineageEntry { consecutive, elected_at: next.elected_at, ..entry });
 }
 
 /// Whether an election has no proof, and rests on `max-data-loss`.

@@ -207,14 +207,14 @@ pub(super) fn sync_confirmed(context: &RuleContext<'_>) -> Option<RuleChange> {
 pub(super) fn two_standbys(context: &RuleContext<'_>) -> Option<RuleChange> {
     let group = &context.group;
     let record = group.record;
-    if record.demands_standby == Some(true) || record.settings.max_data_loss.is_some() {
+    if record.demands_standby || record.settings.max_data_loss.is_some() {
         return None;
     }
     let (_, report) = group.fresh_primary()?;
     if group.available_standbys().len() < 2 || !report.postgres.running {
         return None;
     }
-    let next = GroupRecord { demands_standby: Some(true), ..record.clone() };
+    let next = GroupRecord { demands_standby: true, ..record.clone() };
     let reason = "two standbys are available: from now on commits wait for one of them, also while both are away";
     Some(RuleChange { next, notes: vec![context.note(EventKind::Sync, reason)] })
 }

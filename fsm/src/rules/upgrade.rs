@@ -83,9 +83,8 @@ fn why_refused(group: &GroupSnapshot<'_>, upgrade: &MajorUpgrade) -> Option<Stri
     if !group.is_serving_primary(upgrade.source) || !is_same_epoch {
         return Some("the primary has changed during the rehearsal".to_owned());
     }
-    let is_old = |id| group.report(id).is_some_and(|report| report.upgrade.is_none());
     let is_new = |id| group.node(id).is_some_and(|node| node.joined.is_some());
-    if let Some(id) = group.ids().find(|id| group.is_dead(*id) || is_old(*id) || is_new(*id)) {
+    if let Some(id) = group.ids().find(|id| group.is_dead(*id) || is_new(*id)) {
         return Some(format!("{} has failed or joined during the rehearsal", record.name_of(id)));
     }
     // The quick checks of all nodes end within a moment, and the operator needs all of their results.

@@ -3,6 +3,7 @@
 use super::KeeperAgent;
 use crate::disk::disk;
 use crate::pgconfig::inherited::disown_for;
+use fsm::node::stored_right::{LeaseWaiver, StoredRight, WaiverFacts};
 use fsm::node::view::{LogEvent, OutOfOrder, PersistedState};
 use postgres::datadir::DirectoryContents;
 
@@ -11,12 +12,14 @@ impl KeeperAgent {
     /// monitor is lost; the suspension ends when another monitor has answered.
     pub(super) fn follow_attachment(&mut self) {
         let attachment = self.channels.attachment.borrow().clone();
-        let answered = self.channels.link.borrow().since_attached;
-        let suspended = match attachment.detached {
-            Some(_) => true,
-            None => self.node.local().state().suspended && !answered,
-        };
-        if suspended && !self.node.local().state().suspended {
+        let mut right = self.stored_right();
+        right.update_waiver(WaiverFacts {
+            is_detached: attachment.detached.is_some(),
+            fenced_at: attachment.fenced,
+            has_answer: self.channels.link.borrow().since_attached,
+            is_proven: self.lease.right().is_proven(),
+        });
+        if right.waiver != LeaseWaiver::None && self.stored_right().waiver == LeaseWaiver::None {
             tracing::warn!(
                 "lease suspended: under an asynchronous spec this primary continues without one until a monitor answers"
             );
@@ -33,13 +36,8 @@ impl KeeperAgent {
             .answer
             .as_ref()
             .and_then(|answer| answer.needed_tokens.clone());
-        let is_proven = self.lease.right().is_proven();
         let stored = self.node.local_mut().persist(|state| {
-            state.suspended = suspended;
-            let is_new = attachment.fenced.is_some() && attachment.fenced != state.fenced_at;
-            state.are_others_fenced =
-                suspended && !is_proven && (state.are_others_fenced || is_new);
-            state.fenced_at = attachment.fenced;
+            state.right = right;
             state.needed_tokens = needed_tokens.or(state.needed_tokens.take());
             state.apply_attachment(&attachment, &given);
             if let Some(urls) = listed.of(&attachment) {
@@ -59,9 +57,8 @@ impl KeeperAgent {
         let Some(answer) = link_state.answer else { return };
         // A lease granted before the claim does not show the present state of the group.
         let granted = answer.lease.is_some() && link_state.at > Some(self.claimed_at);
-        if granted && let Err(error) = self.node.local_mut().persist(|state| state.claimed = false)
-        {
-            tracing::warn!("{error}");
+        if granted {
+            self.store_right(StoredRight::confirm);
         }
         if let Some(passwords) = &answer.passwords {
             self.node.accept_passwords(passwords);

@@ -151,7 +151,7 @@ impl KeeperAgent {
         is_known
             && link_state.unreachable.is_none()
             && !link_state.dropped
-            && !self.node.local().state().claimed
+            && !(self.stored_right().has_claimed() && self.node.local().is_primary())
     }
 
     /// If the server is slow, a complete observation follows and reports it.

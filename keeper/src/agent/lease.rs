@@ -27,7 +27,7 @@ use crate::roles::streaming;
 use crate::server::facts::NodeObservation;
 use fsm::node::lease::{RecoveryClaim, RecoveryConditions, WriteConditions};
 use fsm::node::sites::turn_right;
-use fsm::node::view::PersistedState;
+use fsm::node::stored_right::{LeaseWaiver, StoredRight};
 use fsm::node::{PostmasterState, StopCheckpoint, SyncProgress};
 use fsm::replaceable::Replaceability;
 use postgres::session::primary::WalsenderRow;
@@ -36,14 +36,29 @@ use shared::ids::{Epoch, NodeId};
 use shared::spec::SyncSpec;
 
 impl KeeperAgent {
+    pub(super) fn stored_right(&self) -> StoredRight {
+        self.node.local().state().right
+    }
+
+    /// For a change that nothing waits for. If the write fails, the next observation repeats it.
+    pub(super) fn store_right(&mut self, change: impl FnOnce(&mut StoredRight)) {
+        let mut right = self.stored_right();
+        change(&mut right);
+        if right != self.stored_right()
+            && let Err(error) = self.node.local_mut().persist(|state| state.right = right)
+        {
+            tracing::warn!("{error}");
+        }
+    }
+
     /// Claims a lease if this primary may do so (rule 13). The claim is stored before it takes effect, so that it is
     /// made only once.
-    pub(super) fn claim_lease(&mut self, has_claimed: bool) {
+    pub(super) fn claim_lease(&mut self) {
         let Some(persisted) = self.node.persisted().cloned() else { return };
-        if !persisted.may_claim_lease(has_claimed) {
+        if !persisted.may_claim_lease(self.stored_right().has_claimed()) {
             return;
         }
-        if let Err(error) = self.node.local_mut().persist(|state| state.claimed = true) {
+        if let Err(error) = self.node.local_mut().persist(|state| state.right.claim()) {
             tracing::error!("cannot store the claim to the lease, so none is claimed: {error}");
             return;
         }
@@ -56,7 +71,7 @@ impl KeeperAgent {
         let written_spec = written_spec(self.node.server());
         let conditions = RecoveryConditions {
             written_spec: written_spec.as_ref(),
-            has_claimed: self.node.local().state().claimed,
+            has_claimed: self.stored_right().has_claimed(),
             has_crashed: observed.has_crashed,
             is_starting: observed.view.process != PostmasterState::Running
                 && self.node.server().crashes().was_starting(),
@@ -64,7 +79,7 @@ impl KeeperAgent {
             needs_proof: self.needs_proof(),
         };
         match conditions.claim(persisted) {
-            Some(RecoveryClaim::First) => self.claim_lease(false),
+            Some(RecoveryClaim::First) => self.claim_lease(),
             Some(RecoveryClaim::Prolonged) => {
                 self.lease.update(|lease| lease.claim(persisted, clock::now()));
             }
@@ -104,11 +119,12 @@ impl KeeperAgent {
 
     /// Whether an operator has waived the lease.
     pub(super) fn is_waived(&self) -> bool {
-        let may_waive = |persisted: &PersistedState| {
-            persisted.may_waive_lease(written_spec(self.node.server()).as_ref())
-                || persisted.is_primary() && self.node.local().state().are_others_fenced
-        };
-        self.node.local().state().suspended && self.node.persisted().is_some_and(may_waive)
+        let right = self.stored_right();
+        // The file is read only beside a waiver.
+        right.waiver != LeaseWaiver::None
+            && self.node.persisted().is_some_and(|own| {
+                right.waives_lease(own, written_spec(self.node.server()).as_ref())
+            })
     }
 
     /// The epoch in which this node serves as the primary. `None` while its lease is only claimed: another node may
@@ -125,7 +141,7 @@ impl KeeperAgent {
         let admits_clients = self.lease.right().admits_clients(
             self.spec_in_force(observed).as_ref(),
             &streaming,
-            self.node.local().state().claimed,
+            self.stored_right().has_claimed(),
         );
         (is_primary && is_ready && admits_clients).then_some(persisted.assignment.epoch)
     }
@@ -166,11 +182,8 @@ impl KeeperAgent {
             admits_standbys_until: self.admits_standbys_until(observed),
             timers,
         });
-        if self.node.local().state().claimed
-            && self.lease.right().is_proven()
-            && let Err(error) = self.node.local_mut().persist(|state| state.claimed = false)
-        {
-            tracing::warn!("{error}");
+        if self.lease.right().is_proven() {
+            self.store_right(StoredRight::confirm);
         }
     }
 

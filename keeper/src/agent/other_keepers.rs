@@ -4,6 +4,7 @@
 //! What must hold: only the answer of a member with the same cluster counts. A missing answer changes nothing.
 
 use super::KeeperAgent;
+use super::returning::LogEnds;
 use crate::certificate::CertificateWatch;
 use crate::clock;
 use crate::fencing::guard::LeaseGuard;
@@ -34,6 +35,7 @@ struct MemberQuestions {
     lease: LeaseGuard,
     link: Receiver<LinkState>,
     words: Sender<MemberWords>,
+    log_ends: LogEnds,
     /// The last observation. The next one may wait for a suspended server.
     view: Sender<Option<LocalView>>,
 }
@@ -41,7 +43,7 @@ struct MemberQuestions {
 impl KeeperAgent {
     /// Continues with the finding of an earlier process.
     pub(super) fn recall_later_epoch(&self) {
-        if self.node.local().state().is_replaced {
+        if self.stored_right().is_replaced() {
             self.lease.update(|lease| lease.saw_later_epoch(clock::now()));
         }
     }
@@ -50,11 +52,12 @@ impl KeeperAgent {
     pub(super) fn exchange_words(&mut self, view: &mut LocalView) {
         let attachment = self.attachment();
         let contact = MonitorContact::new(attachment, self.channels.link.borrow().answer.as_ref());
-        self.store_mark(view, contact);
+        let needs_mark = self.channels.word.borrow().needs_mark(view, contact);
+        self.store_right(|right| right.may_have_promised = needs_mark);
         let Some(own) = self.node.persisted() else { return };
         let is_replaced = self.lease.is_replaced();
         self.channels.word.send_modify(|word| {
-            word.set_mark(self.node.local().state().may_have_promised);
+            word.set_mark(self.stored_right().may_have_promised);
             word.observe(own, view, contact, clock::now());
         });
         if let Some(watch) = &self.keepers {
@@ -73,27 +76,8 @@ impl KeeperAgent {
         self.keepers.as_ref().map_or_default(|watch| watch.questions.words.borrow().clone())
     }
 
-    fn store_mark(&mut self, view: &LocalView, contact: MonitorContact) {
-        let is_needed = self.channels.word.borrow().needs_mark(view, contact);
-        if is_needed != self.node.local().state().may_have_promised
-            && let Err(error) =
-                self.node.local_mut().persist(|state| state.may_have_promised = is_needed)
-        {
-            tracing::warn!("{error}");
-        }
-    }
-
     pub(super) fn attachment(&self) -> KeeperAttachment {
-        let state = self.node.local().state();
-        if state.are_others_fenced {
-            KeeperAttachment::OthersFenced
-        } else if state.suspended {
-            KeeperAttachment::Detached
-        } else if self.channels.link.borrow().unreachable.is_some() {
-            KeeperAttachment::Unanswered
-        } else {
-            KeeperAttachment::Attached
-        }
+        self.stored_right().attachment(self.channels.link.borrow().unreachable.is_some())
     }
 
     fn ask_keepers(&self, own: &PersistedState) -> KeeperWatch {
@@ -103,6 +87,7 @@ impl KeeperAgent {
             lease: self.lease.clone(),
             link: self.channels.link.clone(),
             words: Sender::default(),
+            log_ends: self.log_ends.clone(),
             view: Sender::default(),
         };
         let members = own.assignment.members.iter().cloned();
@@ -127,12 +112,7 @@ impl KeeperAgent {
         } else {
             local.notices().clear(NOTICE);
         }
-        if local.state().is_replaced != is_replaced
-            && let Err(error) =
-                self.node.local_mut().persist(|state| state.is_replaced = is_replaced)
-        {
-            tracing::warn!("{error}");
-        }
+        self.store_right(|right| right.set_replaced(is_replaced));
     }
 }
 
@@ -150,7 +130,7 @@ impl MemberQuestions {
                     && self.lease.right_at(then, GuardFacts::default()).is_by(RightSource::Lease)
             };
             if !is_granted(0) && !self.lease.is_replaced() {
-                self.ask(&member).await;
+                tokio::join!(self.ask(&member), self.log_ends.ask(member.id));
             }
             let is_fresh =
                 self.lease.right().until > Some(clock::now().plus(timers.lease_ms * 7 / 8));

@@ -2,9 +2,7 @@
 //! confirmed the end of its log. `fsm::node::returning` has the rule.
 
 use super::KeeperAgent;
-use crate::clock;
 use crate::limits::SQL_LIMIT;
-use fsm::Millis;
 use fsm::node::returning::ReturnEvidence;
 use fsm::node::word::KeeperAttachment;
 use fsm::node::{LocalData, LocalView};
@@ -12,32 +10,54 @@ use postgres::session::overview::ServerRole;
 use postgres::session::{PostgresSession, SessionTarget};
 use shared::ids::NodeId;
 use shared::lsn::Lsn;
-use std::collections::BTreeMap;
-use tokio::task::JoinSet;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::watch::Sender;
 
-/// How often the nodes are queried that have not answered.
-const ASK_AGAIN_MS: u64 = 250;
 const SET_BACK: &str = "set back";
 
-/// The state of a primary that waits for a confirmation.
-#[derive(Debug, Default)]
-pub struct PrimaryReturn {
-    /// They cannot receive more from this node while it is down.
-    standbys: BTreeMap<NodeId, Lsn>,
-    questions: JoinSet<Option<(NodeId, Lsn)>>,
-    asked_at: Option<Millis>,
-    /// Each member has had the time for an answer.
-    has_asked_all: bool,
+/// Where the logs of the other members end. The task that asks a member for its word asks its PostgreSQL too: a standby
+/// that is ahead would release commits whether or not its keeper runs.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LogEnds(Sender<Option<LogQuestion>>);
+
+/// The question of a primary that waits for a confirmation without a monitor.
+#[derive(Clone, Debug)]
+struct LogQuestion {
+    written: Lsn,
+    servers: BTreeMap<NodeId, SessionTarget>,
+    /// The members that have had the time for an answer.
+    asked: BTreeSet<NodeId>,
+    /// A standby cannot receive more from this node while it is down, so each answer stays valid.
+    ends: BTreeMap<NodeId, Lsn>,
+}
+
+impl LogEnds {
+    /// Asks the server of a member, if its answer is still needed.
+    pub(super) async fn ask(&self, member: NodeId) -> Option<()> {
+        let question = self.0.borrow().clone()?;
+        if question.ends.contains_key(&member) {
+            return None;
+        }
+        let end = end_of(question.servers.get(&member)?, question.written).await;
+        self.0.send_modify(|question| {
+            if let Some(question) = question {
+                question.asked.insert(member);
+                question.ends.extend(end.map(|end| (member, end)));
+            }
+        });
+        Some(())
+    }
 }
 
 impl KeeperAgent {
     /// Whether the end of the log still has to be confirmed.
     pub(super) fn is_returning(&mut self, view: &LocalView) -> bool {
-        if self.returning.is_some() && (!self.may_be_set_back(view) || self.is_confirmed(view)) {
-            self.returning = None;
+        if self.is_returning && (!self.may_be_set_back(view) || self.is_confirmed(view)) {
+            self.is_returning = false;
+            self.log_ends.0.send_replace(None);
             self.node.local().notices().clear(SET_BACK);
         }
-        self.returning.is_some()
+        self.is_returning
     }
 
     fn may_be_set_back(&self, view: &LocalView) -> bool {
@@ -63,23 +83,38 @@ impl KeeperAgent {
         if is_early || self.channels.link.borrow().answer.is_some() {
             return false;
         }
-        self.ask_standbys(extent.written);
-        self.warn_of_longer_logs(extent.written);
-        let both = self.returning.as_ref().zip(self.node.persisted());
-        both.is_some_and(|(returning, persisted)| {
-            let evidence = ReturnEvidence {
-                written: extent.written,
-                standbys: &returning.standbys,
-                spec: view.file.spec.as_ref(),
-                attachment: self.attachment(),
-            };
-            let skips_nodes = evidence.attachment == KeeperAttachment::OthersFenced;
-            evidence.confirms(persisted) && (returning.has_asked_all || !skips_nodes)
-        })
+        let mut question = self.log_question(extent.written);
+        question.ends.extend(self.words().left_behind());
+        self.warn_of_longer_logs(&question);
+        let evidence = ReturnEvidence {
+            written: extent.written,
+            standbys: &question.ends,
+            spec: view.file.spec.as_ref(),
+            attachment: self.attachment(),
+        };
+        let skips_nodes = evidence.attachment == KeeperAttachment::OthersFenced;
+        let has_asked_all = question.servers.keys().all(|id| question.asked.contains(id));
+        self.node.persisted().is_some_and(|persisted| evidence.confirms(persisted))
+            && (has_asked_all || !skips_nodes)
     }
 
-    fn warn_of_longer_logs(&self, written: Lsn) -> Option<()> {
-        let (id, _) = self.returning.as_ref()?.standbys.iter().find(|(_, end)| **end > written)?;
+    /// The question with the answers so far. The first call begins it.
+    fn log_question(&self, written: Lsn) -> LogQuestion {
+        if let Some(question) = &*self.log_ends.0.borrow() {
+            return question.clone();
+        }
+        let local = self.node.local();
+        let members = local.persisted().into_iter().flat_map(|own| &own.assignment.members);
+        let others = members.filter(|member| member.id != local.id());
+        let servers = others.map(|member| (member.id, local.replicator_at(member))).collect();
+        let question =
+            LogQuestion { written, servers, asked: BTreeSet::new(), ends: BTreeMap::new() };
+        self.log_ends.0.send_replace(Some(question.clone()));
+        question
+    }
+
+    fn warn_of_longer_logs(&self, question: &LogQuestion) -> Option<()> {
+        let (id, _) = question.ends.iter().find(|(_, end)| **end > question.written)?;
         let name = &self.node.persisted()?.assignment.member(*id)?.name;
         let text = format!(
             "{name} has more WAL than this primary, which was set back: only a monitor can continue, and `detach` does not help"
@@ -87,40 +122,15 @@ impl KeeperAgent {
         self.node.local().notices().warn(SET_BACK, text);
         Some(())
     }
-
-    fn ask_standbys(&mut self, written: Lsn) {
-        let words = self.words();
-        let (Some(returning), now) = (&mut self.returning, clock::now()) else { return };
-        while let Some(answer) = returning.questions.try_join_next() {
-            returning.standbys.extend(answer.ok().flatten());
-        }
-        returning.standbys.extend(words.left_behind());
-        returning.has_asked_all |= returning.asked_at.is_some() && returning.questions.is_empty();
-        let is_early = returning.asked_at.is_some_and(|at| now.since(at) < ASK_AGAIN_MS);
-        let Some(persisted) = self.node.persisted() else { return };
-        if is_early || !returning.questions.is_empty() {
-            return;
-        }
-        returning.asked_at = Some(now);
-        for member in &persisted.assignment.members {
-            if member.id != self.node.local().id() && !returning.standbys.contains_key(&member.id) {
-                returning.questions.spawn(end_of(
-                    member.id,
-                    self.node.local().replicator_at(member),
-                    written,
-                ));
-            }
-        }
-    }
 }
 
 /// `None` also while a standby replays after its start and has not passed `written`: the end of its log is unknown then.
-async fn end_of(id: NodeId, target: SessionTarget, written: Lsn) -> Option<(NodeId, Lsn)> {
-    let session = PostgresSession::connect(&target, SQL_LIMIT).await.ok()?;
+async fn end_of(target: &SessionTarget, written: Lsn) -> Option<Lsn> {
+    let session = PostgresSession::connect(target, SQL_LIMIT).await.ok()?;
     match session.overview().await.ok()?.role {
         ServerRole::Standby(standby) => {
             let end = standby.end()?;
-            (standby.received.is_some() || end > written).then_some((id, end))
+            (standby.received.is_some() || end > written).then_some(end)
         }
         ServerRole::Primary { .. } => None,
     }

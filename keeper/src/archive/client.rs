@@ -133,7 +133,6 @@ impl ArchiveClient {
                 .cloned(),
             tasks: condition.tasks.clone().into_iter().collect(),
             archived_at: condition.known.archived_at,
-            can_discard: true,
             is_unreadable: condition.is_unreadable,
             repositories: condition.repositories.clone(),
             unlisted: condition.unlisted.clone(),

@@ -6,7 +6,7 @@ use crate::disk::disk_in_task;
 use crate::engine::call::{self, ArchiveOutcome};
 use crate::engine::error::ArchiveError;
 use crate::engine::{ArchiveCall, server};
-use rustix::process::{Pid, Signal, kill_process_group};
+use program::process_group::ProcessGroup;
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -99,27 +99,14 @@ async fn run(gate: &ArchiveGate, call: &ArchiveCall, bytes: u64) -> ArchiveOutco
         Ok(child) => child,
         Err(error) => return failed(format!("cannot run {}: {error}", call.program)),
     };
-    let mut group =
-        EngineProcesses(child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)));
+    let mut group = ProcessGroup::of(&child);
     let limit = call::limit(bytes);
     match tokio::time::timeout(limit, child.wait_with_output()).await {
         Ok(Ok(output)) => {
-            group.0 = None;
+            group.release();
             call::outcome(&output)
         }
         Ok(Err(error)) => failed(error.to_string()),
         Err(_) => failed(format!("the archive has not responded for {} s", limit.as_secs())),
-    }
-}
-
-/// The process group of an engine; dropping it ends all processes in it.
-struct EngineProcesses(Option<Pid>);
-
-impl Drop for EngineProcesses {
-    fn drop(&mut self) {
-        if let Some(group) = self.0 {
-            // The processes may have ended already.
-            let _ = kill_process_group(group, Signal::KILL);
-        }
     }
 }

@@ -129,7 +129,7 @@ pub struct ArchiveGate {
     pub postmaster: watch::Receiver<Option<Postmaster>>,
     pub condition: watch::Sender<ArchiveCondition>,
     pub memory: MemoryFile,
-    /// `None` before the first answer, and with a monitor of an earlier release.
+    /// `None` until the monitor has named the group.
     pub orders: watch::Sender<Option<ArchiveOrders>>,
     pub passwords: KnownPasswords,
     /// `None` if this keeper cannot restore backups.

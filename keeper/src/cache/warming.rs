@@ -184,7 +184,7 @@ impl BlockReader {
 
 /// The bytes of one list that are read at most: more would displace its own first blocks. Blocks on the disk.
 fn memory_for_cache() -> u64 {
-    let available = sizing::meminfo("MemAvailable:").map(|bytes| bytes / 4 * 3);
+    let available = sizing::available_memory().map(|bytes| bytes / 4 * 3);
     // A limit includes PostgreSQL's own memory.
     let limit = sizing::memory_limit().map(|limit| limit / 2);
     limit.into_iter().chain(available).min().unwrap_or(u64::MAX)

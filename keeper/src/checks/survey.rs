@@ -272,6 +272,11 @@ async fn visit(
             missing.join(", ")
         )));
     }
+    if let Some(name) = session.lost_relation().await? {
+        failed.push(ReadyCondition::Files.fails(format!(
+            "database {database} has lost the file of {name}; if this node is the primary, run `pgtandem switchover`; once a node with that file is the primary, replace these data with `pgtandem reinit`; if no node has it, drop the table, or reindex the index"
+        )));
+    }
     for changed in session.changed_collations().await? {
         let what = format!("columns with {} in database {database}", changed.name);
         failed.push(of_collation(&changed, &what, &format!("COLLATION {} REFRESH", changed.name)));

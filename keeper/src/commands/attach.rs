@@ -10,7 +10,7 @@ use crate::state::attachment::MonitorAttachment;
 use client::parse_monitor_urls;
 use fsm::node::view::PersistedState;
 use postgres::owner::SystemUser;
-use serde_json::{Value, json};
+use serde_json::json;
 use shared::api::{ApiError, NodeIdentity};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -83,8 +83,8 @@ pub(crate) fn detach(
         );
         return Err(KeeperFailure::MonitorIsAlive.error(message));
     }
-    if state.is_replaced {
-        let message = "another node was elected, so this one does not serve as the primary again: restore its connection to the monitors, or if all else is lost, see \"When the monitor is lost\" in docs/guides/troubleshooting.md";
+    if state.right.is_replaced() {
+        let message = "another node was elected, so this one does not serve as the primary again: restore its connection to the monitors, or if all else is lost, see docs/guides/monitors-down.md";
         return Err(KeeperFailure::MayBeReplaced.error(message));
     }
     let is_at_risk = state.persisted.as_ref().is_some_and(PersistedState::is_replaced_after_lease);
@@ -138,9 +138,7 @@ async fn taken_up(local: &LocalOptions, wanted: &MonitorAttachment) -> bool {
         let Some(node) = live(&address, "").await.filter(|node| at(node, "/node_id") == own) else {
             return true;
         };
-        // An older keeper does not report this field.
-        let shown_text = at(&node, "/attachment");
-        if shown_text == shown || shown_text == Value::Null {
+        if at(&node, "/attachment") == shown {
             return true;
         }
         if tokio::time::Instant::now() > deadline {

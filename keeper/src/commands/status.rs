@@ -6,8 +6,12 @@ use crate::output::say;
 use crate::state::attachment::MonitorAttachment;
 use crate::state::{self, KeeperState};
 use fsm::node::STEP_TABLE;
+use fsm::node::right::RightStatus;
+use fsm::node::stored_right::LeaseWaiver;
+use net::keeper_call;
 use postgres::datadir::DataDir;
 use postgres::pidfile::PidFile;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 use shared::api::ApiError;
 use std::process::ExitCode;
@@ -31,17 +35,8 @@ pub(crate) fn at(document: &Value, pointer: &str) -> Value {
 
 /// The response of a running keeper to `/node`.
 pub(crate) async fn live(address: &str, key: &str) -> Option<Value> {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    let ask = async {
-        let mut stream = tokio::net::TcpStream::connect(address).await.ok()?;
-        let request = format!("GET /node?key={key} HTTP/1.0\r\nHost: keeper\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.ok()?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await.ok()?;
-        let (_, body) = text.split_once("\r\n\r\n")?;
-        serde_json::from_str(body).ok()
-    };
-    tokio::time::timeout(LIMIT, ask).await.ok().flatten()
+    let path = format!("/node?key={key}");
+    tokio::time::timeout(LIMIT, keeper_call::get(address, &path, None)).await.ok()?.ok()?.document()
 }
 
 pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiError> {
@@ -78,7 +73,7 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
             "reachable": live.as_ref().map(|live| at(live, "/monitor/reachable")),
             "attached": (!attachment.monitors.is_empty()).then_some(&attachment.monitors),
             "detached": attachment.detached,
-            "lease_suspended": state.suspended,
+            "lease_suspended": state.right.waiver != LeaseWaiver::None,
         },
         "postgres": {
             "pid": if running { postmaster.as_ref().map(|file| file.pid) } else { None },
@@ -88,6 +83,7 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
             "in_recovery": in_recovery(&report, running, &DataDir::new(&local.pgdata)),
             "timeline": at(&report, "/postgres/timeline"),
         },
+        "right": live.as_ref().map(|live| at(live, "/right")),
         "step": at(&report, "/step"),
     });
     if as_json {
@@ -120,7 +116,7 @@ fn warnings(report: &Value) -> impl Iterator<Item = String> {
 
 /// Why PostgreSQL is down and what helps, or else what is special about its lease.
 fn explanation(state: &KeeperState, document: &Value) -> Option<String> {
-    if state.is_replaced {
+    if state.right.is_replaced() {
         return Some(
             "another node was elected: PostgreSQL stays stopped here until a monitor answers"
                 .to_owned(),
@@ -129,11 +125,12 @@ fn explanation(state: &KeeperState, document: &Value) -> Option<String> {
     let lacks_lease = at(document, "/reported_state") == "demote_timeout";
     let persisted = state.persisted.as_ref();
     if at(document, "/postgres/running") == true && !lacks_lease {
-        if state.are_others_fenced && !persisted?.assignment.goal.spec()?.is_asynchronous() {
-            return Some("lease suspended: commits still wait for a standby; if none returns, see \"When the monitor is lost\" in docs/guides/troubleshooting.md".to_owned());
+        if state.right.waiver == LeaseWaiver::OthersFenced
+            && !persisted?.assignment.goal.spec()?.is_asynchronous()
+        {
+            return Some("lease suspended: commits still wait for a standby; if none returns, see docs/guides/monitors-down.md".to_owned());
         }
-        let text = "lease suspended: under an asynchronous spec this primary serves without one";
-        return (state.suspended && persisted?.is_primary()).then(|| text.to_owned());
+        return RightStatus::deserialize(at(document, "/right")).ok()?.text().map(str::to_owned);
     }
     let awaited = at(document, "/step/name");
     let cause = format!("the keeper waits for {}", awaited.as_str()?);
@@ -148,7 +145,7 @@ fn explanation(state: &KeeperState, document: &Value) -> Option<String> {
         Some(spec) if !spec.is_asynchronous() => {
             ", or the keepers of all standbys; if those that do not answer are off and were not promoted, `pgtandem-keeper detach --fenced` starts PostgreSQL without them"
         }
-        Some(_) if state.suspended => "",
+        Some(_) if state.right.waiver != LeaseWaiver::None => "",
         Some(_) if persisted.is_replaced_after_lease() => {
             "; if all monitors are down, `pgtandem-keeper detach --force` continues without them"
         }

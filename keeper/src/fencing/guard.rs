@@ -167,7 +167,8 @@ impl LeaseGuard {
         *self.fenced.borrow()
     }
 
-    fn writable(&self) -> bool {
+    /// Whether PostgreSQL runs as a primary, with or without a right.
+    pub fn writable(&self) -> bool {
         self.status.borrow().as_ref().is_some_and(|status| status.writable)
     }
 
@@ -176,7 +177,7 @@ impl LeaseGuard {
         self.right_at(clock::now(), GuardFacts::default())
     }
 
-    /// The same at another time, or with what the guard has observed.
+    /// The right at another time, or with what the guard has observed.
     pub fn right_at(&self, at: Millis, guard: GuardFacts) -> ServingRight {
         let status = self.status().unwrap_or_default();
         right(&self.lock(), &status.facts(guard), at)
@@ -367,7 +368,7 @@ fn is_wanted(link: &watch::Receiver<LinkState>) -> bool {
 
 /// Only a suspended server is searched, since a running one would commit meanwhile.
 async fn has_unlogged_tables(postmaster: &Postmaster) -> bool {
-    if !crate::overload::is_stopped(postmaster.pid()) {
+    if !postgres::process::stands_still(postmaster.pid()) {
         return false;
     }
     let dir = postmaster.instance().data_dir.clone();

@@ -7,7 +7,7 @@ use crate::disk::disk;
 use crate::options::config::KeeperConfig;
 use crate::pgconfig::managed;
 use crate::state::KeeperState;
-use crate::{clock, overload, peer};
+use crate::{clock, peer};
 use fsm::Millis;
 use fsm::node::lease::needs_standbys;
 use fsm::node::view::PersistedState;
@@ -56,7 +56,10 @@ impl UnleasedPrimary {
         state: &KeeperState,
     ) -> Option<Self> {
         let persisted = state.persisted.as_ref()?;
-        if state.suspended || !persisted.is_primary() || !persisted.is_replaced_after_lease() {
+        if state.right.waiver != fsm::node::stored_right::LeaseWaiver::None
+            || !persisted.is_primary()
+            || !persisted.is_replaced_after_lease()
+        {
             return None;
         }
         let postmaster = Postmaster::adopt(instance).await.ok()??;
@@ -127,7 +130,8 @@ pub async fn stop_if_left_suspended(instance: &ServerInstance, state: &KeeperSta
     let file = disk(|| ManagedConfig::read(&instance.data_dir)).ok().flatten();
     let spec = file.and_then(|file| managed::read(&file).spec);
     // One session that an operator has suspended is no reason.
-    let is_suspended = overload::is_stopped(postmaster.pid()) && postmaster.is_suspended();
+    let is_suspended =
+        postgres::process::stands_still(postmaster.pid()) && postmaster.is_suspended();
     if is_suspended && !needs_standbys(spec.as_ref()) {
         guard::fence(&postmaster, EXPIRED).await;
     }

@@ -233,3 +233,19 @@ fn tablespaces_file(local: &LocalMember) -> PathBuf {
 fn sentences(missing: &[MissingTablespace]) -> Vec<String> {
     missing.iter().map(|space| space.text.clone()).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_checksum_failures_of_the_last_release_open() {
+        let dir =
+            PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/released/529b6513/node2");
+        let damage = DataDamage {
+            checksum_failures: load_json(&dir.join(CHECKSUMS_FILE)).unwrap(),
+            ..DataDamage::default()
+        };
+        assert_eq!(damage.checksum_failures, BTreeMap::from([("postgres".to_owned(), 1)]));
+    }
+}

@@ -12,7 +12,7 @@
 use super::state::LinkState;
 use crate::clock;
 use crate::fencing::guard::LeaseGuard;
-use crate::overload::{is_overloaded, is_stopped};
+use crate::overload::is_overloaded;
 use crate::roles::lock_waits::{end_lock_waits, ended_waits};
 use crate::roles::{self, KnownPasswords};
 use fsm::Millis;
@@ -21,6 +21,7 @@ use postgres::activity::{ProcessWork, WorkWatch};
 use postgres::instance::ServerInstance;
 use postgres::log_file;
 use postgres::postmaster::Postmaster;
+use postgres::process::stands_still;
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
 use postgres::storage::{self, FreeSpace};
 use program::tasks::spawn_to_end;
@@ -394,7 +395,7 @@ async fn ask(
         answer = kept.session.ping(limit * 2) => answer,
         reply = beside => return reply,
     };
-    if answer.is_ok() && !is_stopped(pid) {
+    if answer.is_ok() && !stands_still(pid) {
         return (Some(Ok(())), Some(kept));
     }
     ask_new_session(&target, pid, limit).await
@@ -463,7 +464,7 @@ mod tests {
         let process =
             ProcessHandle::open(i32::try_from(child.id().unwrap()).unwrap()).unwrap().unwrap();
         let becomes = async |stopped: bool| {
-            while is_stopped(process.pid()) != stopped {
+            while stands_still(process.pid()) != stopped {
                 tokio::task::yield_now().await;
             }
         };

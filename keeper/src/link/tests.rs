@@ -1,4 +1,4 @@
-//! Tests the link against a real HTTP server with prepared answers. Like an older monitor, it opens no channel.
+//! Tests the link against a real HTTP server with prepared answers. Like a proxy, it opens no channel.
 
 use super::scripted::ScriptedLink;
 use crate::state::attachment::MonitorAttachment;

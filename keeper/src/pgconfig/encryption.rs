@@ -125,7 +125,7 @@ impl ServerEncryption {
             authorities: certificate.authorities(),
             host: issued.host.clone(),
             balancer: issued.balancer.clone(),
-            names: Some(issued.names.clone()),
+            names: issued.names.clone(),
             ends_at: issued.ends_at,
             postgres: found.map(|(_, found)| *found),
         })

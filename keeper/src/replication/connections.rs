@@ -147,5 +147,5 @@ async fn liveness_of(local: &LocalMember, members: &[&GroupMember]) -> Vec<serde
     let questions =
         members.iter().map(|it| peer::liveness(it, certificate.as_deref(), "", peer::LIMIT));
     let answers = futures::future::join_all(questions).await;
-    answers.iter().filter_map(|(_, answer)| peer::body(answer)).collect()
+    answers.into_iter().filter_map(|contact| contact.answer()?.json()).collect()
 }

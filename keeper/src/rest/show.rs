@@ -103,6 +103,7 @@ pub(super) fn node(snapshot: &NodeSnapshot, key: Option<&String>) -> Response {
         "goal_state": snapshot.assignment().map(|assigned| assigned.goal_state),
         "monitor": { "reachable": reachable, "last_contact_ms": contact },
         "serves": snapshot.is_primary(),
+        "right": snapshot.right,
         "attachment": {
             "monitors": snapshot.attachment.monitors,
             "detached": snapshot.attachment.detached,

@@ -12,6 +12,7 @@ use crate::state::attachment::MonitorAttachment;
 use fsm::Millis;
 use fsm::node::balancer::BalancerChecks;
 use fsm::node::readers::ReadService;
+use fsm::node::right::RightStatus;
 use fsm::node::virtual_ip::AddressRole;
 use fsm::node::word::OwnWord;
 use shared::goal::{Assignment, NodeGoal};
@@ -50,6 +51,8 @@ pub(super) struct NodeSnapshot {
     pub(super) is_writable: bool,
     /// `None`: the lease has no end.
     pub(super) lease_end: Option<Millis>,
+    /// `None` unless PostgreSQL runs as a primary.
+    pub(super) right: Option<RightStatus>,
     pub(super) in_force: Option<SyncSpec>,
     /// The postmaster is running and is not being stopped.
     pub(super) has_server: bool,

@@ -83,6 +83,7 @@ fn snapshot(goal: NodeGoal, goal_state: NodeState, postgres: PostgresView) -> Re
         is_writable: false,
         has_server: true,
         lease_end: None,
+        right: None,
         in_force: None,
         is_unhealthy: false,
         hangs: false,

@@ -25,8 +25,12 @@ pub const BUSY_TIMEOUT: Duration = Duration::from_mins(1);
 pub const JOIN_RETRY: Duration = Duration::from_millis(250);
 
 /// Errors with which a monitor rejects a node that has joined before. The keeper continues to run after them.
-pub const STRANGE: [ErrorReason; 3] =
-    [ErrorReason::UnknownNode, ErrorReason::UnknownFormation, ErrorReason::Quarantine];
+pub const STRANGE: [ErrorReason; 4] = [
+    ErrorReason::Protocol,
+    ErrorReason::UnknownNode,
+    ErrorReason::UnknownFormation,
+    ErrorReason::Quarantine,
+];
 
 /// Errors of monitors that run and cannot decide. A node that has joined before does not wait for them.
 pub const POWERLESS: [ErrorReason; 2] = [ErrorReason::NoQuorum, ErrorReason::Outranked];
@@ -49,14 +53,13 @@ pub async fn join_request(
         },
     };
     let host = if rest.ip().is_unspecified() { config.host.clone() } else { rest.ip().to_string() };
-    let host = if host.contains(':') { format!("[{host}]") } else { host };
     Ok(JoinRequest {
         protocol: config.protocol,
         formation: config.formation.clone(),
         name: config.name.clone(),
         host: config.host.clone(),
         port: config.port,
-        rest: format!("{host}:{}", rest.port()),
+        rest: shared::host::host_port(&host, rest.port()),
         candidate_priority: config.candidate_priority,
         replication_quorum: config.replication_quorum,
         zone: config.zone.clone(),
@@ -66,7 +69,7 @@ pub async fn join_request(
         identity: state.identity.clone(),
         passwords: state.passwords.clone(),
         unchanged: state.announced.as_ref() == Some(&config.announcement()),
-        process: Some(identity::describe(state)),
+        process: identity::describe(state),
         running: false,
         replaces: None,
         answers_there: false,
@@ -175,7 +178,7 @@ fn without_monitor(error: &ClientError) -> Option<String> {
     } else if matches!(error, ClientError::Api { status: 503, .. }) {
         Some(format!("no monitor can decide ({error})"))
     } else {
-        // The monitor may be a new one, or may have lost its data.
+        // The monitor may be a new one, may have lost its data, or may not be upgraded yet.
         is_about(error, &STRANGE).then(|| format!("the monitor rejected this node ({error})"))
     }
 }

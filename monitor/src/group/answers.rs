@@ -71,7 +71,7 @@ impl HeldAnswers {
         now: Millis,
     ) -> Option<Box<NodeReport>> {
         let IncomingReport { node, secret, report, hold, reply } = incoming;
-        if let Some(refused) = refusal(record, view, node, (&secret, &report), now) {
+        if let Some(refused) = refusal(record, node, &secret, &report) {
             // Only the leader has assignments. The record of a follower may lack the newest process.
             if refused == ReportRefused::Duplicate
                 && !self.contents.is_empty()
@@ -272,23 +272,17 @@ fn gets_no_orders(record: &GroupRecord, id: NodeId) -> bool {
 fn has_moved(record: &GroupRecord, id: NodeId, report: &NodeReport) -> bool {
     let (node, certificate) = (record.nodes.get(&id), report.certificate.as_ref());
     let Some((node, certificate)) = node.zip(certificate) else { return false };
-    // A keeper of 0.2.0 does not report the name of the load balancer.
     node.host != certificate.host
-        || certificate
-            .names
-            .as_ref()
-            .is_some_and(|it| *it != record.settings.platform.certificate_names)
-        || report.readiness.is_some()
-            && certificate.balancer.as_ref() != record.settings.balancer_host()
+        || certificate.names != record.settings.platform.certificate_names
+        || certificate.balancer.as_ref() != record.settings.balancer_host()
 }
 
 /// Why a report is rejected.
 fn refusal(
     record: &GroupRecord,
-    view: &GroupView,
     node: NodeId,
-    (given, report): (&str, &NodeReport),
-    now: Millis,
+    given: &str,
+    report: &NodeReport,
 ) -> Option<ReportRefused> {
     let known = match record.nodes.get(&node) {
         Some(known) if !known.secret.is_empty() => known,
@@ -298,18 +292,7 @@ fn refusal(
     if !secret::equal(given, &known.secret) {
         return Some(ReportRefused::Secret);
     }
-    if join::is_superseded(known, report) {
-        return Some(ReportRefused::Duplicate);
-    }
-    if known.process.is_some() {
-        return None;
-    }
-    // Older keepers do not identify their process: the last one that reported counts.
-    let evidence = view.nodes.get(&node)?;
-    let other = evidence.report.as_ref().filter(|last| last.keeper != report.keeper);
-    let fresh = record.settings.timers().fresh_report_ms();
-    let alive = !evidence.closed && now.since(evidence.reported_at) <= fresh;
-    (other.is_some() && alive).then_some(ReportRefused::Duplicate)
+    join::is_superseded(known, report).then_some(ReportRefused::Duplicate)
 }
 
 /// The members of the sync set in force.

@@ -17,6 +17,7 @@ use net::server::{ClientConnection, ConnectedClient};
 use serde::Deserialize;
 use shared::api::{ErrorReason, JoinAnswer, JoinRequest};
 use shared::ids::FormationId;
+use shared::version::{FORMER_RELEASE, is_before_former_release};
 use std::net::IpAddr;
 
 /// `?formation=NAME&wait_ms=N&follower_ms=N`.
@@ -137,7 +138,6 @@ async fn denies_lease(
 /// Whether the joining process answers at its address, if that is registered for another node that does not report.
 async fn lives_where_another_did(group: &GroupHandle, request: &JoinRequest) -> HttpResult<bool> {
     let own = request.identity.as_ref().map(|identity| identity.node_id);
-    let Some(process) = &request.process else { return Ok(false) };
     if own.is_none() && !request.takes_place {
         return Ok(false);
     }
@@ -151,7 +151,7 @@ async fn lives_where_another_did(group: &GroupHandle, request: &JoinRequest) -> 
         (!snapshot.is_reporting(*other)).then(|| timers.report_interval())
     });
     let Some(limit) = known.await? else { return Ok(false) };
-    Ok(previous_keeper::is_at(&request.rest, process, limit).await)
+    Ok(previous_keeper::is_at(&request.rest, &request.process, limit).await)
 }
 
 /// Rejects a second keeper process of a node while the first may still be running. Returns the accepted process that
@@ -183,6 +183,17 @@ fn check_protocol(ours: u32, theirs: u32) -> HttpResult<()> {
     let message = format!(
         "the keeper speaks protocol {theirs}, this monitor {ours} and the one before it: upgrade the \
          {older} first"
+    );
+    Err(HttpFailure::new(StatusCode::CONFLICT, ErrorReason::Protocol, &message))
+}
+
+/// Only a report has the release of its keeper. A keeper whose reports are rejected continues as without a monitor.
+fn check_release(version: &str) -> HttpResult<()> {
+    if !is_before_former_release(version) {
+        return Ok(());
+    }
+    let message = format!(
+        "the keeper runs pgtandem {version}, and this monitor needs {FORMER_RELEASE} or later: upgrade the keeper"
     );
     Err(HttpFailure::new(StatusCode::CONFLICT, ErrorReason::Protocol, &message))
 }

@@ -2,6 +2,7 @@
 //! client shows the same by a hash of the authority's private key, which only monitors have.
 
 use super::PEER_PROTOCOL;
+use super::forwarded::forwarded;
 use crate::error::unavailable;
 use crate::secret;
 use net::TlsError;
@@ -33,9 +34,9 @@ const CHANNEL_LIMITS: ChannelLimits = ChannelLimits {
 /// A call on a channel between monitors.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum PeerCall<Request> {
+pub(crate) enum PeerCall<Request, Call = ReportCall> {
     Raft(Request),
-    Report { call: ReportCall, is_private: bool },
+    Report { call: Call, is_private: bool },
 }
 
 /// The connections to other monitors. Clones share them.
@@ -115,7 +116,7 @@ impl PeerClient {
         is_private: bool,
     ) -> ReportOutcome {
         let held = Duration::from_millis(call.wait_ms).min(SILENCE);
-        let call: PeerCall<()> = PeerCall::Report { call, is_private };
+        let call: PeerCall<(), _> = PeerCall::Report { call: forwarded(call), is_private };
         self.channel(url).call(&call, Some(held)).await.unwrap_or_else(|error| {
             Err(FailedReport {
                 status: 503,
@@ -153,7 +154,8 @@ impl PeerClient {
         is_heartbeat: bool,
     ) -> Result<serde_json::Value, ApiError> {
         if is_heartbeat {
-            match self.channel(url).call(&PeerCall::Raft(&request), Some(Duration::ZERO)).await {
+            match self.channel(url).call(&PeerCall::<_>::Raft(&request), Some(Duration::ZERO)).await
+            {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(FailedReport { error, .. })) => return Err(error),
                 // The answer to a request has the reason.

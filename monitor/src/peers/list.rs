@@ -2,6 +2,7 @@
 
 use super::{MemberView, MonitorFacts, PeersView};
 use shared::api::{MonitorList, MonitorRole, MonitorState, MonitorStatus};
+use shared::version::{FORMER_RELEASE, is_before_former_release};
 
 impl PeersView {
     pub(crate) fn list(&self) -> MonitorList {
@@ -64,6 +65,14 @@ impl PeersView {
         warnings.extend(failing);
         warnings.extend(self.room_warnings());
         for member in &self.members {
+            if let Some(facts) = &member.facts
+                && is_before_former_release(&facts.version)
+            {
+                warnings.push(format!(
+                    "monitor {} runs pgtandem {}, which cannot run beside this release: upgrade all monitors and keepers to {FORMER_RELEASE} first",
+                    member.address.name, facts.version
+                ));
+            }
             if member.facts.as_ref().is_some_and(|facts| facts.cannot_call_leader) {
                 warnings.push(format!(
                     "monitor {} gets the leader's heartbeats, but no answer to a large request: check the MTU and the firewalls between them",

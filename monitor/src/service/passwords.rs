@@ -20,7 +20,6 @@ impl MonitorService {
         wanted: RotatePasswords,
     ) -> Result<(), ApiError> {
         let (group, _replacing) = (self.group(formation)?, self.replacing.lock().await);
-        self.check_same_version()?;
         let passwords = wanted.key.as_ref().map_or_else(new_passwords, |key| key.passwords.clone());
         let checked = group.inspect(move |group| {
             check_sites(group.record, &wanted)?;
@@ -35,22 +34,6 @@ impl MonitorService {
         self.store()?.apply(&entry).await.map_err(|error| store_failed(&error))?;
         group.context().passwords.set(passwords);
         Ok(())
-    }
-
-    /// Older monitors cannot read the entry.
-    fn check_same_version(&self) -> Result<(), ApiError> {
-        let own = env!("CARGO_PKG_VERSION");
-        let monitors = self.monitor_list().monitors;
-        match monitors.iter().find(|it| it.version.as_deref().is_some_and(|it| it != own)) {
-            Some(other) => {
-                let message = format!(
-                    "monitor {} does not run pgtandem {own}: finish the upgrade first",
-                    other.name
-                );
-                Err(ApiError::new(ErrorReason::Protocol, message))
-            }
-            None => Ok(()),
-        }
     }
 }
 
@@ -96,11 +79,6 @@ fn check_keepers(group: &GroupSnapshot<'_>) -> Result<(), ApiError> {
         ErrorReason::NotReporting,
         names_of(group, |id| !group.is_reporting(id)),
         "does not report: start it, or drop the node if it is lost, since its secret would get the new passwords",
-    )?;
-    refuse(
-        ErrorReason::Protocol,
-        names_of(group, |id| held_by(group, id).is_none()),
-        "cannot take new passwords: upgrade it first",
     )
 }
 

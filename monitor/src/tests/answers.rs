@@ -104,7 +104,12 @@ async fn keepers_of_another_protocol_are_refused() {
     keeper.report.protocol = PROTOCOL + 1;
     assert_eq!(keeper.send(0).await.0, StatusCode::CONFLICT);
     keeper.report.protocol = PROTOCOL - 1;
+    keeper.report.keeper_version = "0.5.0-dev".to_owned();
     assert_eq!(keeper.send(0).await.0, StatusCode::OK);
+    keeper.report.keeper_version = "0.4.0-dev".to_owned();
+    let (status, error) = keeper.send(0).await;
+    assert_eq!((status, &error["reason"]), (StatusCode::CONFLICT, &json!("protocol")));
+    assert!(error["message"].as_str().unwrap().contains("0.5 or later: upgrade the keeper"));
 }
 
 #[tokio::test]
@@ -120,6 +125,13 @@ async fn a_closed_connection_is_noticed_and_lets_the_next_process_in() {
     assert_eq!(keeper.send(0).await.0, StatusCode::CONFLICT);
     dying.abort();
     monitor.until("the node is dead", |status| status["nodes"][0]["health"] == "bad").await;
+    let mut again = join_request("one", None);
+    again["identity"] = json!(keeper.joined.identity);
+    again["process"] = json!({ "id": keeper.report.keeper, "start": 1, "since": 0 });
+    // The former process may still hold a lease.
+    while monitor.post("/v1/join", &again).await.0 == StatusCode::TOO_MANY_REQUESTS {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     assert_eq!(keeper.send(0).await.0, StatusCode::OK);
     monitor.until("the node is back", |status| status["nodes"][0]["health"] == "ok").await;
 }
@@ -195,18 +207,14 @@ async fn a_report_that_shows_an_old_record_brings_nothing() {
         .await;
 }
 
-/// Keepers that do not report the monitor's URLs do not receive them: older releases would then connect to no other
-/// URL.
 #[tokio::test]
 async fn the_urls_of_the_monitor_are_sent_once() {
     let database = TestDatabase::start().await;
     let monitor = TestMonitor::start(database.store()).await;
     let mut keeper = monitor.join("one").await;
-    assert!(keeper.talk(0).await.monitors.is_empty());
-    keeper.report.monitors = Some(Vec::new());
     let received = keeper.talk(0).await.monitors;
     assert_eq!(received, ["http://monitor:7432"]);
-    keeper.report.monitors = Some(received);
+    keeper.report.monitors = received;
     assert!(keeper.talk(0).await.monitors.is_empty());
 }
 

@@ -230,14 +230,12 @@ pub(super) struct TalkingKeeper {
 impl TalkingKeeper {
     fn new(monitor: &TestMonitor, joined: JoinAnswer) -> Self {
         let id = joined.identity.node_id;
-        let mut keeper = Self {
+        Self {
             url: format!("{}/v1/nodes/{id}/report", monitor.url),
-            client: monitor.client.clone(),
+            client: client(),
             report: report(),
             joined,
-        };
-        keeper.restart();
-        keeper
+        }
     }
 
     /// Simulates a restart: the new process has no state.

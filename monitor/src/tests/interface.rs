@@ -1,4 +1,4 @@
-//! Compatibility with programs for earlier releases: fields, types, reason codes and exit codes are still present.
+//! A program that was written for the last release still finds its fields, types, reason codes and exit codes.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -10,17 +10,16 @@ use shared::api::{
 use shared::event::GroupEvent;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The contents of this file in all releases that have it.
-fn released(file: &str) -> Vec<String> {
-    let releases = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/released"));
-    let paths = releases.unwrap().map(|release| release.unwrap().path().join(file));
-    let found: Vec<_> = paths.filter_map(|path| std::fs::read_to_string(path).ok()).collect();
-    assert!(!found.is_empty(), "no release has {file}");
-    found
+/// The routes of keepers. [`shared::PROTOCOL`] says which releases work together there.
+const INTERNAL: [&str; 3] = ["/v1/join", "/v1/reports", "/v1/nodes/"];
+
+fn released(file: &str) -> String {
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/released/529b6513");
+    std::fs::read_to_string(format!("{dir}/{file}")).unwrap()
 }
 
 /// The paths that `before` has and `now` lacks.
-fn missing(before: &Value, now: &Value, path: &str) -> Vec<String> {
+pub(super) fn missing(before: &Value, now: &Value, path: &str) -> Vec<String> {
     match (before, now) {
         (Value::Object(before), Value::Object(now)) => {
             let found = before.iter().flat_map(|(name, value)| {
@@ -40,13 +39,11 @@ fn missing(before: &Value, now: &Value, path: &str) -> Vec<String> {
 
 /// Checks that each value of the file is read and written again without a loss.
 fn keeps_all_fields<T: DeserializeOwned + Serialize>(file: &str) {
-    for text in released(file) {
-        for before in serde_json::Deserializer::from_str(&text).into_iter::<Value>() {
-            let before = before.unwrap();
-            let parsed: T = serde_json::from_value(before.clone()).unwrap();
-            let now = serde_json::to_value(parsed).unwrap();
-            assert_eq!(missing(&before, &now, file), [""; 0]);
-        }
+    for before in serde_json::Deserializer::from_str(&released(file)).into_iter::<Value>() {
+        let before = before.unwrap();
+        let parsed: T = serde_json::from_value(before.clone()).unwrap();
+        let now = serde_json::to_value(parsed).unwrap();
+        assert_eq!(missing(&before, &now, file), [""; 0]);
     }
 }
 
@@ -58,7 +55,7 @@ fn answers_have_the_fields_of_before() {
     keeps_all_fields::<GroupTimelines>("timelines.json");
     keeps_all_fields::<MonitorList>("monitors.json");
     keeps_all_fields::<FormationSettings>("settings.json");
-    keeps_all_fields::<SiteKey>("site-key.json");
+    keeps_all_fields::<SiteKey>("../8b7536a/site-key.json");
 }
 
 /// What a description says to a program, one line for each value. References and alternatives are resolved, since the
@@ -105,15 +102,19 @@ fn the_description_of_the_api_has_all_that_it_had() {
         statements(&document, &document, "")
     };
     let now = read(include_str!("../http/openapi.json"));
-    for before in released("openapi.json") {
-        assert_eq!(&read(&before) - &now, BTreeSet::new());
-    }
+    let mut before = read(&released("openapi.json"));
+    // A type is compared where a route uses it.
+    before.retain(|line| !line.starts_with("/components/schemas"));
+    before
+        .retain(|line| !INTERNAL.iter().any(|route| line.starts_with(&format!("/paths/{route}"))));
+    assert_eq!(&before - &now, BTreeSet::new());
 }
 
 #[test]
 fn reasons_have_the_exit_codes_of_before() {
-    let parse = |text: String| serde_json::from_str::<BTreeMap<String, Vec<u8>>>(&text).unwrap();
-    for (reason, codes) in released("exit-codes.json").into_iter().flat_map(parse) {
+    let before: BTreeMap<String, Vec<u8>> =
+        serde_json::from_str(&released("exit-codes.json")).unwrap();
+    for (reason, codes) in before {
         let known = ErrorReason::ALL.iter().filter(|known| known.as_str() == reason);
         let now: Vec<_> = known.map(|known| known.code()).collect();
         assert!(codes.iter().all(|code| now.contains(code)), "{reason}: {codes:?} became {now:?}");

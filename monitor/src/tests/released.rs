@@ -1,8 +1,10 @@
-//! The databases of the three monitors of release 0.2.0.
+//! The databases of monitors of 0.2.0 and 0.5.0.
 
 use super::access::SECURE;
 use super::harness::{TestDatabase, TestMonitor};
+use super::interface::missing;
 use crate::store::replica::{ReplicaDatabase as _, RowContent};
+use fsm::group::record::GroupRecord;
 use reqwest::StatusCode;
 use serde_json::Value;
 use sqlx::Connection as _;
@@ -12,6 +14,8 @@ macro_rules! released {
         include_str!(concat!("../../../tests/released/8b7536a/", $file))
     };
 }
+
+const WITH_DECLARATION: &str = include_str!("../../../tests/released/529b6513/mon1/monitor.sql");
 
 async fn run(database: &TestDatabase, statements: &'static str) {
     let mut connection = sqlx::PgConnection::connect(&database.embedded.url()).await.unwrap();
@@ -32,6 +36,7 @@ async fn each_has_its_members_and_a_log_that_can_be_read() {
         released!("mon1/monitor.sql"),
         released!("mon2/monitor.sql"),
         released!("mon3/monitor.sql"),
+        WITH_DECLARATION,
     ] {
         let database = restored(dump).await;
         let store = database.store();
@@ -45,6 +50,18 @@ async fn each_has_its_members_and_a_log_that_can_be_read() {
         });
         assert!(entries.sum::<usize>() > 20);
     }
+}
+
+#[tokio::test]
+async fn a_record_with_a_declaration_is_kept_whole() {
+    let database = restored(WITH_DECLARATION).await;
+    let mut connection = sqlx::PgConnection::connect(&database.embedded.url()).await.unwrap();
+    let query = sqlx::query_scalar("SELECT record FROM pgtandem.group_record");
+    let mut stored: Value = query.fetch_one(&mut connection).await.unwrap();
+    let record: GroupRecord = serde_json::from_value(stored.clone()).unwrap();
+    assert!(record.declared.is_some() && record.demands_standby);
+    stored["format"] = 1.into();
+    assert_eq!(missing(&stored, &serde_json::json!(record), ""), [""; 0]);
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::{Bytes, Message};
 /// Why a call has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChannelError {
-    /// An older monitor, a proxy, or a rejection: an HTTP request shows which.
+    /// A proxy, or a rejection: an HTTP request shows which.
     #[error("the server does not open a WebSocket")]
     Unsupported,
     /// No channel was opened.

@@ -5,10 +5,10 @@ use crate::children::{ChildRole, ServerChild};
 use crate::process::{self, ProcessHandle};
 use program::tasks::spawn_to_end;
 use rustix::process::Signal;
+use std::io;
 use std::io::PipeWriter;
 use std::process::Stdio;
 use std::time::Duration;
-use std::{fs, io};
 
 /// Gets the postmaster and its children as arguments, and waits for the end of its input. Each process is judged by
 /// itself, since the postmaster may die or continue without its sessions. Only a stopped process keeps its ID for certain.
@@ -97,10 +97,7 @@ impl Postmaster {
 
     /// Whether a signal has suspended any of its processes.
     pub fn is_suspended(&self) -> bool {
-        process::children_of(self.pid()).into_iter().chain([self.pid()]).any(|pid| {
-            let status = fs::read_to_string(format!("/proc/{pid}/status"));
-            status.is_ok_and(|status| status.lines().any(|line| line.starts_with("State:\tT")))
-        })
+        process::children_of(self.pid()).into_iter().chain([self.pid()]).any(process::is_suspended)
     }
 
     pub(super) fn signal_children(&self, signal: Signal) -> io::Result<()> {

@@ -66,6 +66,34 @@ impl PostgresSession {
         rows.iter().map(read).collect()
     }
 
+    /// The first table or index of this session's database whose first file is missing. Each query looks at a limited
+    /// number, since there may be millions.
+    pub async fn lost_relation(&self) -> Result<Option<String>, SessionError> {
+        const BATCH: &str = "\
+            WITH batch AS MATERIALIZED (
+                SELECT oid, relpersistence, pg_relation_filepath(oid) AS path
+                FROM (SELECT oid, relpersistence FROM pg_class WHERE oid > $1 ORDER BY oid LIMIT 2000) AS page)
+            SELECT oid, path FROM batch
+            WHERE relpersistence = 'p' AND path IS NOT NULL AND (pg_stat_file(path, true)).size IS NULL
+            UNION ALL SELECT max(oid), NULL FROM batch HAVING count(*) > 0";
+        // A file is removed after the commit that has dropped or replaced it. So a later snapshot no longer has its path.
+        const STILL: &str = "SELECT oid::regclass::text FROM pg_class WHERE oid = $1 AND pg_relation_filepath(oid) = $2";
+        let mut after = Some(0_u32);
+        while let Some(last) = after.take() {
+            for row in self.rows("look for the files of tables", BATCH, &[&last]).await? {
+                let oid: u32 = column(&row, 0, "oid")?;
+                let Some(path) = column::<Option<String>>(&row, 1, "path")? else {
+                    after = Some(oid);
+                    continue;
+                };
+                if let Some(row) = self.rows("name a table", STILL, &[&oid, &path]).await?.first() {
+                    return column(row, 0, "name").map(Some);
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// A database that lacks the files for a login, as after an interrupted `rm -rf`.
     pub async fn lost_database(&self) -> Result<Option<String>, SessionError> {
         let rows = self.rows("look for the files of the databases", LOST_DATABASES, &[]).await?;

@@ -3,10 +3,23 @@
 use super::verified::lacks_certificate;
 use super::{PostgresSession, SessionError, SessionTarget, column};
 use shared::ids::{NodeId, SystemIdentifier};
+use std::io;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 /// The setting with the ID of the node that the server belongs to.
 pub const NODE_SETTING: &str = "pgtandem.node";
+
+/// The message `SSLRequest`. A running server answers it with one byte, before any login.
+pub const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+
+/// Succeeds if any PostgreSQL answers at this address. The caller sets the time limit.
+pub async fn greet(host: &str, port: u16) -> io::Result<()> {
+    let mut stream = TcpStream::connect(&*program::names::lookup(host, port).await?).await?;
+    stream.write_all(&SSL_REQUEST).await?;
+    stream.read_u8().await.map(drop)
+}
 
 /// Whether the server at this address belongs to the node. A server that accepts no sessions at the moment counts as
 /// the node's. One that rejects all roles of pgtandem, or lacks the node's certificate, does not belong to the group.

@@ -47,9 +47,8 @@ pub struct JoinRequest {
     /// Name, host, port and zone are the same as in the earlier join: later changes by an operator stay in force.
     #[serde(default)]
     pub unchanged: bool,
-    /// The keeper process that sends the request. Older keepers omit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub process: Option<KeeperProcess>,
+    /// The keeper process that sends the request.
+    pub process: KeeperProcess,
     /// PostgreSQL was already running in its data directory when the keeper started.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub running: bool,
@@ -94,7 +93,7 @@ impl JoinRequest {
             identity: None,
             passwords: None,
             unchanged: false,
-            process: None,
+            process: KeeperProcess { id: String::new(), start: 0, since: 0, after: None },
             running: false,
             replaces: None,
             answers_there: false,
@@ -141,12 +140,9 @@ impl KeeperProcess {
         named.is_none_or(|named| named != format!("{formation}/{node}"))
     }
 
-    /// The header's value in an HTTP answer.
-    pub fn header_in(answer: &str) -> Option<&str> {
-        answer.lines().take_while(|line| !line.is_empty()).find_map(|line| {
-            let (name, value) = line.split_once(':')?;
-            name.eq_ignore_ascii_case(Self::HEADER).then(|| value.trim())
-        })
+    /// The ID of the process in the header's value.
+    pub fn id_in(header: &str) -> &str {
+        header.split_once(' ').map_or(header, |(id, _)| id)
     }
 }
 

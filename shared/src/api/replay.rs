@@ -16,7 +16,7 @@ const NOTABLE_BYTES: u64 = 256 << 20;
 pub struct ReplayStatus {
     /// From the replayed position to the end of its WAL.
     pub bytes: u64,
-    /// How long that takes if nothing holds it up; `None` from an older keeper.
+    /// How long that takes if nothing holds it up.
     pub ms: Option<u64>,
 }
 

@@ -64,10 +64,10 @@ pub struct ReportAnswer<A = Arc<Assignment>> {
     /// The number of the newest request to check the conditions of a failover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<u64>,
-    /// The rank of the monitors that answer. Older monitors omit it.
+    /// The rank of the monitors that answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitor_rank: Option<MonitorRank>,
-    /// Which clients need a token. Older monitors omit it.
+    /// Which clients need a token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed_tokens: Option<NeededTokens>,
     /// The passwords of the roles, if the keeper has others.

@@ -36,7 +36,6 @@ impl DataDamage {
 mod tests {
     use crate::report::NodeReport;
 
-    /// An older keeper omits the field, and an older monitor does not receive it if there is no damage.
     #[test]
     fn an_older_keeper_reports_no_damage() {
         let report = serde_json::to_value(NodeReport::of_new_node("k")).unwrap();

@@ -1,6 +1,5 @@
 //! Data that only an operator may discard.
 
-use super::NodeReport;
 use crate::named::named;
 
 named! {
@@ -18,7 +17,7 @@ named! {
 }
 
 impl KeptData {
-    /// What its keeper waits for. Keepers up to 0.3.0 report only these texts.
+    /// What its keeper waits for.
     pub const fn awaited(self) -> &'static str {
         match self {
             Self::OtherHistory | Self::Newer => "an operator's choice between two histories",
@@ -27,13 +26,5 @@ impl KeptData {
                 "waiting for `pgtandem reinit` to give up WAL that the other site lacks"
             }
         }
-    }
-}
-
-impl NodeReport {
-    /// [`Self::kept`], also of an older keeper.
-    pub fn kept_data(&self) -> Option<KeptData> {
-        let step = self.step.as_ref().map(|step| step.name.as_str());
-        self.kept.or_else(|| KeptData::ALL.iter().copied().find(|it| step == Some(it.awaited())))
     }
 }

@@ -95,13 +95,13 @@ pub struct NodeReadiness {
     /// The number of the newest requested check that it has completed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checked: Option<u64>,
-    /// The passwords of the roles that it has. Older keepers omit it.
+    /// The passwords of the roles that it has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub passwords: Option<HeldPasswords>,
     /// The result of the application in its assignment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub application: Option<ApplicationReport>,
-    /// The checks of load balancers at its keeper. Older keepers omit it.
+    /// The checks of load balancers at its keeper.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub balancers: Option<BalancerSeries>,
     /// For how many standbys the commits of a primary still wait as they did before its adoption.

@@ -55,11 +55,11 @@ impl SimMachine {
     /// See [`fsm::node::view::PersistedState::may_claim_lease`].
     pub fn claim_lease(&mut self, now: u64) {
         if let (Some(persisted), Some(keeper)) = (&self.persisted, &mut self.keeper)
-            && persisted.may_claim_lease(self.claimed)
+            && persisted.may_claim_lease(self.stored_right.has_claimed())
         {
             keeper.lease.claim(persisted, Millis(now));
             keeper.claimed_at = Some(now);
-            self.claimed = true;
+            self.stored_right.claim();
         }
     }
 
@@ -69,7 +69,7 @@ impl SimMachine {
         let (Some(persisted), Some(keeper)) = (&self.persisted, &mut self.keeper) else { return };
         let conditions = RecoveryConditions {
             written_spec: self.view.file.spec.as_ref(),
-            has_claimed: self.claimed,
+            has_claimed: self.stored_right.has_claimed(),
             has_crashed,
             // A start without a replay takes no time here.
             is_starting: self.view.process == PostmasterState::Starting && self.replay.left > 0,
@@ -100,7 +100,7 @@ impl SimMachine {
     }
 
     fn end_claim(&mut self) {
-        self.claimed = false;
+        self.stored_right.confirm();
         if let Some(keeper) = &mut self.keeper {
             keeper.claimed_at = None;
         }

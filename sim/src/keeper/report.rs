@@ -26,7 +26,7 @@ impl SimWorld {
         let Some(mut report) = machine.describe(plan, now, mutation) else { return };
         if let Some(lsn) = self.stale_positions.get(&id) {
             report.postgres.lsn = Some(*lsn);
-            report.is_stale = Some(true);
+            report.is_stale = true;
         }
         if self.is_streamed {
             let readiness = NodeReadiness { is_streamed: true, ..NodeReadiness::default() };
@@ -154,7 +154,7 @@ impl SimMachine {
     fn certificate(&self) -> ServedCertificate {
         ServedCertificate {
             balancer: None,
-            names: None,
+            names: Vec::new(),
             authorities: Vec::new(),
             host: String::new(),
             ends_at: Timestamp::MAX_UTC,

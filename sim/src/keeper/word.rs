@@ -35,8 +35,8 @@ impl SimWorld {
         let keeper = machine.keeper.as_mut()?;
         let contact = MonitorContact::new(attachment, keeper.heard.as_ref());
         let word = &mut keeper.word;
-        machine.may_have_promised = word.needs_mark(&machine.view, contact);
-        word.set_mark(machine.may_have_promised);
+        machine.stored_right.may_have_promised = word.needs_mark(&machine.view, contact);
+        word.set_mark(machine.stored_right.may_have_promised);
         word.observe(own, &mut machine.view, contact, now);
         Some(())
     }

@@ -197,7 +197,7 @@ impl ScriptedNode {
 }
 
 fn first_report() -> NodeReport {
-    let mut report = NodeReport::of_new_node("scripted");
+    let mut report = NodeReport::of_new_node("");
     report.room = vec![DiskSpace {
         lacks_inodes: false,
         path: "/var/lib/postgresql/15/main".to_owned(),

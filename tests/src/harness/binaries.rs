@@ -45,7 +45,7 @@ impl ProgramBuild {
             Self::Ours => return Ok(command(&ours(program)?)),
             Self::Released(commit) => {
                 let path = ours(&format!("released/{commit}/{program}"));
-                return Ok(command(&path.context("`.ci/released` builds the releases")?));
+                return Ok(command(&path.context("`.ci/released` builds the last release")?));
             }
             Self::Other(protocol) => protocol,
         };

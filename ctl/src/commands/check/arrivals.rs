@@ -14,8 +14,6 @@ use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::timeout;
 
 const LIMIT: Duration = Duration::from_secs(5);
-/// The message `SSLRequest` of PostgreSQL's protocol.
-const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
 #[derive(Debug, serde::Serialize)]
 pub(super) struct AddressArrival {
@@ -159,7 +157,7 @@ async fn node_at(
 async fn open(address: impl ToSocketAddrs) -> io::Result<Option<TcpStream>> {
     let opened = async {
         let mut stream = TcpStream::connect(address).await?;
-        stream.write_all(&TLS_REQUEST).await?;
+        stream.write_all(&postgres::session::identify::SSL_REQUEST).await?;
         match stream.read_u8().await? {
             b'S' => Ok(Some(stream)),
             b'N' => Ok(None),

@@ -204,9 +204,7 @@ mod tests {
             expected.map(|(number, name, value)| (number, name.to_owned(), value.to_owned()));
         assert_eq!(read(text), expected);
         let saved_elsewhere = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-        assert_eq!(read(&saved_elsewhere), expected);
-        let begins_with_a_setting = vec![(1, "a".to_owned(), "1".to_owned())];
-        assert_eq!(read("\u{feff}a = 1\r\n"), begins_with_a_setting);
+        assert_eq!(read(&program::input::text(saved_elsewhere.as_bytes())), expected);
         assert_eq!(
             parse("a = 1\nwhat\nb = 'x\nA = 2\nc = 1 2\nd = \"x\"").unwrap_err(),
             "line 2: 'what' is not name = 'value'\nline 3: 'b = 'x' is not name = 'value'\nline 4: A is set twice\nline 5: 'c = 1 2' is not name = 'value'\nline 6: 'd = \"x\"' is not name = 'value'"

@@ -148,7 +148,6 @@ fn checks(plan: &HaproxyPlan, backend: &str, question: &str, agent_ms: u64) -> S
 /// being replaced, whose PostgreSQL takes connections. With `weight 0`, no keeper is asked in place of another.
 ///
 /// A silent primary may only be overloaded, so it keeps its sessions until another keeper has answered as the primary.
-/// A keeper of an earlier release does not say that, so beside one only the health check closes sessions.
 fn agents(plan: &HaproxyPlan) -> String {
     let line = |HaproxyServer { name, keeper, .. }: &HaproxyServer| {
         format!("    server {name} {keeper} weight 0{}\n", lookup(keeper))
@@ -369,9 +368,6 @@ mod tests {
         let mut status = fixture::status();
         status.nodes[0].host = "a b".to_owned();
         refused(status, choices(), "bad_address", 3);
-        let mut status = fixture::status();
-        status.nodes[0].rest = String::new();
-        refused(status, choices(), "no_rest", 3);
         let twice = HaproxyChoices { listen_ro: choices().listen_rw, ..choices() };
         refused(fixture::status(), twice, "bad_value", 1);
     }

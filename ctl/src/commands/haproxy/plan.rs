@@ -6,6 +6,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::text::host_port;
 use shared::api::{GroupStatus, NodeStatus};
+use shared::host::{HostAddress, HostAndPort};
 use shared::ids::{FormationId, NodeName};
 use shared::settings::GroupTimers;
 use shared::size::ByteSize;
@@ -148,10 +149,6 @@ impl HaproxyServer {
             );
             CommandFailure::new(CommandExit::Refused, "bad_address", message)
         };
-        if node.rest.is_empty() {
-            let message = "this monitor is too old: it does not list the addresses of the keepers' REST interfaces; upgrade it first";
-            return Err(CommandFailure::new(CommandExit::Refused, "no_rest", message));
-        }
         let postgres = host_port(&node.host, node.port);
         Ok(Self {
             name: node.name.clone(),
@@ -175,18 +172,16 @@ pub(super) struct NoAddress;
 impl FromStr for HostPort {
     type Err = NoAddress;
     fn from_str(text: &str) -> Result<Self, NoAddress> {
-        let (host, port) = text.rsplit_once(':').ok_or(NoAddress)?;
-        let port = port.parse().ok().filter(|port| *port > 0).ok_or(NoAddress)?;
-        let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        let fine = match bracketed {
-            Some(host) => host.parse::<IpAddr>().is_ok_and(|address| address.is_ipv6()),
-            None => !host.is_empty() && host.chars().all(is_plain),
-        };
-        if !fine {
+        let Some(HostAndPort { host, port: Some(port @ 1..) }) = HostAndPort::split(text) else {
             return Err(NoAddress);
+        };
+        match HostAddress::parse(host) {
+            Some(HostAddress::Plain(_)) if text.starts_with('[') => Err(NoAddress),
+            Some(HostAddress::Plain(_) | HostAddress::Ipv6 { zone: None, .. }) => {
+                Ok(Self { host: host.to_owned(), port })
+            }
+            Some(HostAddress::Ipv6 { .. }) | None => Err(NoAddress),
         }
-        Ok(Self { host: bracketed.unwrap_or(host).to_owned(), port })
     }
 }
 

@@ -65,7 +65,7 @@ pub(super) struct ReportSecrets(BTreeSet<String>);
 impl ReportSecrets {
     /// A part that cannot be parsed is left out. The parser's message could quote it.
     pub(super) fn remove(&mut self, format: PartFormat, text: &str) -> Result<String, String> {
-        let text = text.trim_start_matches('\u{feff}');
+        let text = &*program::input::text(text.as_bytes());
         let kept = |records: Vec<&str>, keep: &mut dyn FnMut(&str) -> Option<String>| {
             Ok(records.into_iter().filter_map(keep).map(|line| of_text(&line) + "\n").collect())
         };

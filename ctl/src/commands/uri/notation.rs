@@ -2,6 +2,7 @@
 
 use super::parameters::ClientLibrary;
 use super::{ClientLogin, UriParameter, escape, escape_but};
+use shared::host::HostAndPort;
 
 /// One string with all hosts, or one for each.
 pub(super) fn render(
@@ -28,9 +29,9 @@ pub(super) fn render(
         ),
         ClientLibrary::Npgsql => npgsql(&hosts, login, parameters),
         ClientLibrary::Sqlalchemy => {
-            let pairs = hosts.iter().filter_map(|host| host.rsplit_once(':'));
+            let pairs = hosts.iter().filter_map(|host| HostAndPort::of_listener(host));
             let (names, ports): (Vec<_>, Vec<_>) =
-                pairs.map(|(name, port)| (name.trim_matches(['[', ']']), port)).unzip();
+                pairs.map(|(name, port)| (name, port.to_string())).unzip();
             let mut all = vec![("host", names.join(",")), ("port", ports.join(","))];
             // It does not decode the path.
             all.extend((database != login.dbname).then(|| ("dbname", login.dbname.clone())));

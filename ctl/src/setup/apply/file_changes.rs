@@ -18,6 +18,7 @@ use postgres::durable;
 use postgres::owner::SystemUser;
 use program::causes::in_full;
 use program::interfaces;
+use shared::host::HostAndPort;
 use std::io;
 use std::net::ToSocketAddrs as _;
 use std::path::{Path, PathBuf};
@@ -215,7 +216,7 @@ impl FilePlan {
             }
             let rest_port = |text: &str| {
                 let address = host_files::value_in(text, "rest-listen");
-                address.and_then(|it| it.rsplit_once(':')?.1.parse().ok()).unwrap_or(8008)
+                address.and_then(|it| Some(HostAndPort::of_listener(&it)?.1)).unwrap_or(8008)
             };
             let named = |text: &str| host_files::table(text).get("port")?.as_integer();
             let before = named(&keeper.before);

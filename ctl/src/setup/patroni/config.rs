@@ -45,7 +45,7 @@ fn read(config: &Path, variables: &BTreeMap<String, String>) -> Result<Value, St
         .map_err(|why| format!("cannot use {WHOLE}: {why}"))?;
     for path in files {
         let text = program::input::read(&path).map_err(|error| error.to_string());
-        let part = text.and_then(|text| yaml(&String::from_utf8_lossy(&text)));
+        let part = text.and_then(|text| yaml(&program::input::text(&text)));
         merge(&mut all, part.map_err(|why| format!("cannot use {}: {why}", path.display()))?);
     }
     for (name, value) in
@@ -79,7 +79,7 @@ pub fn merge(all: &mut Value, later: Value) {
 /// Of a key that is given twice the last counts, as for Patroni. Only the type of JSON allows that.
 pub fn yaml(text: &str) -> Result<Value, String> {
     let merged = || {
-        let read: Value = serde_yaml_ng::from_str(text.trim_start_matches('\u{feff}'))?;
+        let read: Value = serde_yaml_ng::from_str(text)?;
         let mut value = serde_yaml_ng::to_value(read)?;
         value.apply_merge()?;
         serde_yaml_ng::from_value(value)

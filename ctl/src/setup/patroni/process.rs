@@ -16,9 +16,7 @@ pub struct ServiceProcess {
 
 /// The processes of a program, which may be a script.
 pub fn ids_of(program: &str) -> Vec<i32> {
-    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let ids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    ids.filter(|pid| arguments_of(*pid, program).is_some()).collect()
+    postgres::process::all().filter(|pid| arguments_of(*pid, program).is_some()).collect()
 }
 
 impl ServiceProcess {

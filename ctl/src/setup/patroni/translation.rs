@@ -12,6 +12,7 @@ use crate::setup::values::{self, ListedHost};
 use crate::setup::{preflight, refused};
 use fsm::pgsettings::managed::least;
 use serde_json::{Value, json};
+use shared::host::HostAndPort;
 use shared::settings::FormationKey;
 use shared::size::ByteSize;
 use std::fmt;
@@ -208,7 +209,7 @@ impl PatroniCluster {
         let superuser = self.text("/postgresql/authentication/superuser/username");
         options.superuser = options.superuser.take().or(superuser.filter(|it| it != "postgres"));
         let rest_port =
-            self.text("/restapi/listen").and_then(|it| it.rsplit_once(':')?.1.parse().ok());
+            self.text("/restapi/listen").and_then(|it| Some(HostAndPort::of_listener(&it)?.1));
         options.rest_port = options.rest_port.or(rest_port.filter(|it| *it != 8008));
         summary.carried.push(format!("the data in {}", pgdata.display()));
         summary

@@ -188,7 +188,7 @@ impl ApplyPlanner<'_> {
         let hosts = absent.join(" and ");
         self.agenda.linger(Awaited::Founders(absent));
         self.agenda.notes.push(format!(
-            "the cluster forms once the file is applied on {hosts}; if it has existed before, rebuild its monitor instead (docs/guides/cluster-file.md)"
+            "the cluster forms once the file is applied on {hosts}; if it has existed before, rebuild its monitor instead (docs/guides/monitors-down.md)"
         ));
         true
     }
@@ -236,9 +236,6 @@ impl ApplyPlanner<'_> {
             DeclarationAnswer::Refused(error) => self.agenda.refuse(super::guards::rejection(error)),
             DeclarationAnswer::Forbidden => self.agenda.notes.push(
                 "the file has no admin-token, so its values are only applied on a host with a monitor".to_owned(),
-            ),
-            DeclarationAnswer::Unsupported { .. } => self.agenda.notes.push(
-                "values and options of monitors are only applied once all monitors run this release".to_owned(),
             ),
         }
     }

@@ -146,10 +146,6 @@ pub enum DeclarationAnswer {
     Later(String),
     /// This host has no credentials of an admin.
     Forbidden,
-    /// A monitor is of a release without declarations.
-    Unsupported {
-        changes_values: bool,
-    },
 }
 
 impl UnitState {

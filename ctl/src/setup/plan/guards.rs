@@ -49,18 +49,15 @@ impl ApplyPlanner<'_> {
         }
         match &cluster.answer {
             // The standby that is missing may be this one, so that is checked again once it works.
-            DeclarationAnswer::Refused(error) if error.is(ErrorReason::TooFewStandbys) && self.facts.has_new_service() => {}
+            DeclarationAnswer::Refused(error)
+                if error.is(ErrorReason::TooFewStandbys) && self.facts.has_new_service() => {}
             DeclarationAnswer::Refused(error) => self.agenda.refuse(rejection(error)),
             DeclarationAnswer::Later(cause) => self.await_verdict(cause),
             DeclarationAnswer::Forbidden if self.file.secrets.admin_token.is_some() => {
                 self.agenda.linger(Awaited::Monitors);
                 self.refuse_tokens("the monitors reject the admin-token of the file");
             }
-            DeclarationAnswer::Unsupported { changes_values: true } => self.agenda.refuse(refused(
-                "not_changed",
-                "nothing was changed, since a monitor runs an earlier release: upgrade all monitors before you change the file",
-            )),
-            DeclarationAnswer::Accepted(_) | DeclarationAnswer::Forbidden | DeclarationAnswer::Unsupported { .. } => {}
+            DeclarationAnswer::Accepted(_) | DeclarationAnswer::Forbidden => {}
         }
     }
 
@@ -80,7 +77,7 @@ impl ApplyPlanner<'_> {
         } else if let (true, Some(host)) = (may_found, &none.member) {
             self.agenda.linger(Awaited::Monitors);
             let message = format!(
-                "nothing was changed, since the keeper on {host} has a cluster, and no monitor of the file answers: start them; if all are lost, see docs/guides/cluster-file.md"
+                "nothing was changed, since the keeper on {host} has a cluster, and no monitor of the file answers: start them; if all are lost, see docs/guides/monitors-down.md"
             );
             self.agenda.refuse(refused("exists", message));
         } else if may_found && none.has_later_tokens {

@@ -9,6 +9,7 @@ use crate::setup::patroni::{self, PatroniMember};
 use crate::setup::plan::undo::{ReturnedFacts, SyncMode};
 use crate::setup::{psql, services, unusable};
 use serde_json::Value;
+use shared::host::HostAndPort;
 use std::path::Path;
 
 const MODE: &str = "synchronous_mode";
@@ -86,8 +87,8 @@ fn mode(shared: &Value) -> SyncMode {
 
 /// Where the API of this host's Patroni listens, unless that is everywhere.
 fn api_host(local: &Value) -> Option<&str> {
-    let (host, _) = local.pointer("/restapi/listen")?.as_str()?.rsplit_once(':')?;
-    Some(host.trim_matches(['[', ']'])).filter(|it| !["", "*", "0.0.0.0", "::"].contains(it))
+    let (host, _) = HostAndPort::of_listener(local.pointer("/restapi/listen")?.as_str()?)?;
+    Some(host).filter(|it| !["", "*", "0.0.0.0", "::"].contains(it))
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub fn state_file(dir: &DataDir) -> PathBuf {
     state_dir(dir.path()).join("keeper.json")
 }
 
-/// The monitors refuse the same, unless they are lost or of an earlier release.
+/// The monitors refuse the same, unless they are lost.
 pub fn check_site(dir: &DataDir) -> Result<(), CommandFailure> {
     let Some(persisted) = persisted(&state_file(dir))? else { return Ok(()) };
     check_assignment(&persisted.assignment)

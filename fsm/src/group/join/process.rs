@@ -24,7 +24,7 @@ pub enum AddressOccupant {
     Joining,
     /// Another keeper process of this node.
     Other,
-    /// A program that does not identify its process, such as an older keeper.
+    /// A program that names no keeper process, such as a proxy.
     Unnamed,
     /// No process of this node: the connection is refused, or the address belongs to another node.
     Nothing,
@@ -34,9 +34,9 @@ pub enum AddressOccupant {
     Silence,
 }
 
-/// Whether the record names another keeper process than the one that sent the report.
+/// Whether the record does not name the keeper process that sent the report, so that this one has to join first.
 pub fn is_superseded(node: &NodeRecord, report: &NodeReport) -> bool {
-    node.process.as_ref().is_some_and(|process| process.id != report.keeper)
+    node.process.as_ref().is_none_or(|process| process.id != report.keeper)
 }
 
 /// The node whose keeper may be another process than the joining one, so that the monitor has to look for it first.
@@ -48,11 +48,7 @@ pub fn former<'a>(
     let identity = request.identity.as_ref()?;
     let node = record.nodes.get(&identity.node_id)?;
     let known = !node.secret.is_empty() && node.secret == identity.secret;
-    // An older keeper does not answer before it has joined, so the monitor looks for it only if it has moved.
-    let is_same = match &request.process {
-        Some(joining) => node.process.as_ref().is_some_and(|process| process.id == joining.id),
-        None => is_at_home(node, request),
-    };
+    let is_same = node.process.as_ref().is_some_and(|process| process.id == request.process.id);
     (known && !is_same).then_some((identity.node_id, node))
 }
 
@@ -72,8 +68,9 @@ pub fn admit(
     found: AddressOccupant,
 ) -> Result<(), ApiError> {
     let Some((id, node)) = former(group.record, request) else { return Ok(()) };
-    let (accepted, joining) = (node.process.as_ref(), request.process.as_ref());
-    if is_before(joining, accepted) {
+    let (accepted, joining) = (node.process.as_ref(), &request.process);
+    // The accepted process began to use its address later than the joining one.
+    if accepted.is_some_and(|accepted| joining.since < accepted.since) {
         return Err(copy(node, request, "has moved to"));
     }
     let last = LastContact::of(group, id, joining);
@@ -83,13 +80,8 @@ pub fn admit(
     let may_hold_lease =
         last.silent_ms < with_drift(group.timers.lease_ms) || group.may_hold_promises(id);
     // The start number of a copied or restored machine may be one that the monitor has already seen.
-    let is_next = match (accepted, joining) {
-        (Some(accepted), Some(joining)) => joining.start > accepted.start,
-        (None, _) | (_, None) => true,
-    };
-    let is_after = |accepted: &KeeperProcess| {
-        joining.and_then(|joining| joining.after.as_ref()) == Some(&accepted.id)
-    };
+    let is_next = accepted.is_none_or(|accepted| joining.start > accepted.start);
+    let is_after = |accepted: &KeeperProcess| joining.after.as_ref() == Some(&accepted.id);
     // A firewall closes and refuses connections too, and the primary behind it still has its lease.
     let may_be_hidden = found == AddressOccupant::Nothing && group.record.primary == Some(id);
     let is_gone = !last.is_connected() && !may_be_hidden;
@@ -109,12 +101,6 @@ pub fn admit(
     if may_live { Err(undecided(node, found)) } else { Ok(()) }
 }
 
-/// Whether the accepted process started to use its address later than the joining one.
-fn is_before(joining: Option<&KeeperProcess>, accepted: Option<&KeeperProcess>) -> bool {
-    let since = |process: Option<&KeeperProcess>| process.map_or(0, |process| process.since);
-    since(joining) < since(accepted)
-}
-
 /// The last contact with the former process.
 struct LastContact {
     /// Whether its connection was closed; `None` if it has not reported to this monitor process.
@@ -123,11 +109,10 @@ struct LastContact {
 }
 
 impl LastContact {
-    fn of(group: &GroupSnapshot<'_>, id: NodeId, joining: Option<&KeeperProcess>) -> Self {
+    fn of(group: &GroupSnapshot<'_>, id: NodeId, joining: &KeeperProcess) -> Self {
         let view = group.view;
         let evidence = view.nodes.get(&id).filter(|evidence| {
-            let keeper = evidence.report.as_ref().map(|report| report.keeper.as_str());
-            keeper.is_some() && keeper != joining.map(|process| process.id.as_str())
+            evidence.report.as_ref().is_some_and(|report| report.keeper != joining.id)
         });
         // The previous monitor process may have granted a lease shortly before this one started.
         let heard_at = evidence.map_or(view.watching_since, |evidence| evidence.reported_at);

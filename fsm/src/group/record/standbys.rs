@@ -22,14 +22,8 @@ impl GroupRecord {
     pub(crate) fn wanted_standbys(&self) -> usize {
         match self.settings.number_sync_standbys {
             Some(number) => usize::try_from(number).unwrap_or(usize::MAX),
-            None => usize::from(self.demands_standby() && self.settings.max_data_loss.is_none()),
+            None => usize::from(self.demands_standby && self.settings.max_data_loss.is_none()),
         }
-    }
-
-    /// Whether the default of `number-sync-standbys` is 1.
-    pub(crate) fn demands_standby(&self) -> bool {
-        let in_quorum = self.nodes.values().filter(|node| node.preferences.replication_quorum);
-        self.demands_standby.unwrap_or_else(|| in_quorum.count() > 2)
     }
 
     /// How many standbys would be left, if `next` takes one away that its `number-sync-standbys` needs now or after a

@@ -294,7 +294,6 @@ impl<'a> RecordDraft<'a> {
         if after == *before {
             return Ok(());
         }
-        self.request.supports_access_rules()?;
         for rule in before.iter().filter(|rule| !after.contains(rule)) {
             self.add(ValueKind::AccessRule, None, rule, None);
         }

@@ -53,7 +53,7 @@ impl PeerView {
     }
 }
 
-/// A keeper's answer at `/liveness`. Older keepers do not mention their monitor.
+/// A keeper's answer at `/liveness`.
 #[derive(Debug, Deserialize)]
 pub(super) struct LivenessAnswer {
     #[serde(default)]

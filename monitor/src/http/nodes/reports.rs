@@ -1,7 +1,7 @@
 //! Reports, as calls on a channel or as HTTP requests. A follower takes each one in, and passes it on to the leader unless
 //! it is a copy.
 
-use super::{ReportParameters, check_protocol};
+use super::{ReportParameters, check_protocol, check_release};
 use crate::clock;
 use crate::error::internal;
 use crate::group::{ChannelGuard, ReportHold};
@@ -157,6 +157,7 @@ pub(in crate::http) async fn answer_here(
     };
     let taken_in = async {
         check_protocol(service.protocol(), report.protocol)?;
+        check_release(&report.keeper_version)?;
         if identity.secret.is_empty() {
             let message = "the node's secret is missing: Authorization: Bearer";
             return Err(HttpFailure::unauthorized(ErrorReason::BadSecret, message));
@@ -185,7 +186,7 @@ pub(in crate::http) async fn answer_here(
     let trusts_others =
         authorities.is_some_and(|known| known != service.certificate().fingerprints());
     answer.renews_certificate |= trusts_others;
-    if trusts_others || monitors.is_some_and(|known| known[..] != service.monitors()[..]) {
+    if trusts_others || monitors[..] != service.monitors()[..] {
         answer.monitors = service.monitors().to_vec();
         answer.authority = service.certificate().trusted();
     }

@@ -141,7 +141,7 @@ fn a_new_node_gets_the_port_to_which_haproxy_connects() -> Result<()> {
 
 #[test]
 fn a_host_of_each_release_keeps_its_files() -> Result<()> {
-    ["c8672615", "54a57cda"].into_iter().try_for_each(keeps_its_files)
+    ["c8672615", "54a57cda", "529b6513"].into_iter().try_for_each(keeps_its_files)
 }
 
 fn keeps_its_files(release: &str) -> Result<()> {
@@ -164,7 +164,10 @@ fn keeps_its_files(release: &str) -> Result<()> {
     fs::copy(released.join("haproxy.cfg"), dir.join("etc/haproxy/haproxy.cfg"))?;
     fs::copy(released.join("cluster.toml"), dir.join("cluster.toml"))?;
     let mut apply = APPLY.to_owned();
-    if release == "54a57cda" {
+    if release == "529b6513" {
+        fs::copy(released.join("secrets.toml"), dir.join("secrets.toml"))?;
+    }
+    if release != "c8672615" {
         fs::copy(released.join("applied.json"), dir.join("etc/pgtandem/applied.json"))?;
         apply = apply.replace("192.0.2.2", "10.0.0.12");
     }

@@ -224,6 +224,34 @@ async fn a_removed_socket_and_a_removed_database_are_named() -> Result<()> {
     cluster.pass()
 }
 
+/// The table comes after more relations than one query looks at, and others are replaced all the time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_that_has_lost_a_table_replaces_no_copy_of_it() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let (primary, standby) = (cluster.primary().await?, cluster.standbys().await?[0]);
+    let sql = primary.sql().await?;
+    sql.run("do $$ begin for n in 1..2000 loop execute format('create table t%s ()', n); end loop; end $$").await?;
+    sql.run("create unlogged table scratch (); create table invoices as select 1 as id").await?;
+    let truncations = async {
+        loop {
+            sql.run("truncate t1, t2, t3, t4, t5").await?;
+        }
+    };
+    tokio::select! {
+        ended = truncations => return ended,
+        said = fails(&cluster, &[]) => drop(said?),
+    }
+    sql.run("checkpoint").await?;
+    let path: String = sql.value("select pg_relation_filepath('invoices')", &[]).await?;
+    fs::remove_file(primary.pgdata().join(path))?;
+    ensure!(fails(&cluster, &[(primary.name(), "files")]).await?.contains("invoices"));
+    ensure!(cluster.refused(&["reinit", standby.name()]).await? == "would_lose_data");
+    cluster.perform(&["switchover"]).await?;
+    cluster.perform(&["reinit", primary.name()]).await?;
+    ensure!(primary.sql().await?.value::<i32>("select id from invoices", &[]).await? == 1);
+    cluster.pass()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_that_has_lost_a_database_is_not_backed_up() -> Result<()> {
     let repository = tests::harness::repository::BackupRepository::new()?;

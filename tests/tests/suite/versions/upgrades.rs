@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use serde_json::Value;
 use shared::PROTOCOL;
+use shared::api::GroupStatus;
 use std::time::{Duration, Instant};
 use tests::harness::binaries::{self, ProgramBuild};
 use tests::harness::pair::{SharedArchive, SitePair, fill_segment, following};
@@ -54,7 +55,8 @@ async fn has_taken_over(node: &ClusterNode) -> Result<()> {
         let reaches = status.pointer("/monitor/reachable") == Some(&true.into());
         // A former primary keeps its claim until it gets a lease again.
         let is_standby: bool = node.sql().await?.value("select pg_is_in_recovery()", &[]).await?;
-        let lives_on_claim = !is_standby && state.get("claimed") == Some(&true.into());
+        let lives_on_claim =
+            !is_standby && state.pointer("/right/lease") != Some(&"confirmed".into());
         Ok(if reaches && !lives_on_claim { Ok(()) } else { Err(shown) })
     })
     .await
@@ -84,24 +86,6 @@ async fn keepers_are_replaced_under_their_postgres() -> Result<()> {
     ensure!(after.epoch == before.epoch && after.primary == before.primary, "{after:?}");
     cluster.verdict(workload).await?;
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_the_programs_of_the_last_release() -> Result<()> {
-    from_the_programs_of(ProgramBuild::LAST_RELEASE).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_the_programs_of_an_earlier_release() -> Result<()> {
-    from_the_programs_of(ProgramBuild::Released("c8672615")).await
-}
-
-/// 0.2.0.
-const WITHOUT_ROTATION: ProgramBuild = ProgramBuild::Released("8b7536a");
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_the_programs_without_a_rotation_of_passwords() -> Result<()> {
-    from_the_programs_of(WITHOUT_ROTATION).await
 }
 
 /// The standby site goes first, and each site is active once beside the other release.
@@ -137,7 +121,9 @@ async fn two_sites_of_the_last_release_one_after_the_other() -> Result<()> {
 }
 
 /// The steps of docs/guides/upgrade.md, with failovers while the versions are mixed.
-async fn from_the_programs_of(release: ProgramBuild) -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_the_programs_of_the_last_release() -> Result<()> {
+    let release = ProgramBuild::LAST_RELEASE;
     let cluster =
         TestCluster::builder().released(release).nodes(3).three_monitors().start().await?;
     cluster.perform(&["set", "formation", "node-timeout", "10s"]).await?;
@@ -155,18 +141,6 @@ async fn from_the_programs_of(release: ProgramBuild) -> Result<()> {
         monitor.start()?;
         cluster.monitors_settled().await?;
         workload.goes_on().await?;
-        if release != WITHOUT_ROTATION {
-            continue;
-        }
-        // The former programs could not read new passwords.
-        cluster.make_leader(monitor).await?;
-        let mut rotate = ProgramBuild::Ours.command("pgtandem")?;
-        monitor.access().of_operator(&mut rotate);
-        let refusal = rotate.args(["--monitor", &monitor.url(), "passwords", "rotate"]).output()?;
-        let remedy =
-            if monitor.name() == leader { "upgrade it first" } else { "finish the upgrade" };
-        ensure!(String::from_utf8_lossy(&refusal.stderr).contains(remedy), "{refusal:?}");
-        cluster.make_leader(cluster.monitor_named(leader)?).await?;
     }
     let [first, second] = cluster.standbys().await?[..] else { anyhow::bail!("not two standbys") };
     let old = cluster.primary().await?;
@@ -197,6 +171,35 @@ async fn from_the_programs_of(release: ProgramBuild) -> Result<()> {
     ensure!(output.status.success(), "the old command fails: {output:?}");
     let kept: String = second.sql().await?.value("show work_mem", &[]).await?;
     ensure!(kept == "7MB", "work_mem is {kept}");
+    cluster.verdict(workload).await.map(drop)
+}
+
+/// The package is installed, and a keeper restarts before the monitor does.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keeper_that_is_upgraded_too_early_waits_for_its_monitor() -> Result<()> {
+    let cluster =
+        TestCluster::builder().released(ProgramBuild::LAST_RELEASE).nodes(3).start().await?;
+    let workload = cluster.workload().await?;
+    let early = *cluster.standbys().await?.first().context("no standby")?;
+    let postmaster = early.postmaster()?;
+    by_usr2(early).await?;
+    early.install(ProgramBuild::Ours);
+    early.start_keeper()?;
+    let names_the_step = |status: &GroupStatus| {
+        let of_nodes = status.nodes.iter().flat_map(|node| &node.warnings);
+        status
+            .warnings
+            .iter()
+            .chain(of_nodes)
+            .any(|text| text.contains("upgrade the monitor first"))
+    };
+    cluster.wait_until("the advice to upgrade the monitor", names_the_step).await?;
+    workload.goes_on().await?;
+    ensure!(cluster.monitor().stop().await?.success());
+    cluster.monitor().install(ProgramBuild::Ours);
+    cluster.monitor().start()?;
+    has_taken_over(early).await?;
+    ensure!(early.postmaster()? == postmaster, "its PostgreSQL was restarted");
     cluster.verdict(workload).await.map(drop)
 }
 

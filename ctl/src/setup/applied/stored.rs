@@ -1,12 +1,15 @@
-//! The fields that 0.4.0 has written.
+//! The formats of `applied.json`, and their migration.
 
 use super::AppliedRecord;
 use crate::setup::plan::facts::HostStage;
 use serde::{Deserialize, Serialize};
 use shared::api::{ClusterDeclaration, DeclaredNode};
+use shared::stored::{FormatNumber, StoredFields, take_flag};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Its hosts and values stay until the monitors have a declaration.
+pub(super) type AppliedFormat = FormatNumber<1>;
+
+/// What 0.4.0 has applied. Its hosts and values stay until the monitors have a declaration.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EarlierRecord {
@@ -15,25 +18,23 @@ pub struct EarlierRecord {
     /// A key is `setting KEY`, `parameter NAME` or `node NODE.KEY`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     values: BTreeMap<String, String>,
-    #[serde(skip_serializing)]
-    has_had_data: bool,
-    #[serde(skip_serializing)]
-    is_tidied: bool,
-    #[serde(skip_serializing)]
-    is_undone: bool,
 }
 
-impl AppliedRecord {
-    pub(super) fn with_stage(self) -> Self {
-        let stage = match self.earlier {
-            EarlierRecord { is_undone: true, .. } => HostStage::Undone,
-            EarlierRecord { is_tidied: true, has_had_data: true, .. } => HostStage::Member,
-            EarlierRecord { is_tidied: true, .. } => HostStage::Empty,
-            EarlierRecord { has_had_data: true, .. } => HostStage::Adopting,
-            EarlierRecord { .. } => self.stage,
-        };
-        Self { stage, ..self }
-    }
+pub(super) fn open(text: &str) -> Result<AppliedRecord, serde_json::Error> {
+    serde_json::from_value(AppliedFormat::migrate(serde_json::from_str(text)?, [one_stage])?)
+}
+
+/// Format 0, as 0.4.0 wrote it, has three flags in place of `stage`.
+fn one_stage(fields: &mut StoredFields) {
+    let stage = match ["is_undone", "is_tidied", "has_had_data"].map(|name| take_flag(fields, name))
+    {
+        [true, _, _] => HostStage::Undone,
+        [false, true, true] => HostStage::Member,
+        [false, true, false] => HostStage::Empty,
+        [false, false, true] => HostStage::Adopting,
+        [false, false, false] => return,
+    };
+    fields.insert("stage".to_owned(), serde_json::json!(stage));
 }
 
 impl EarlierRecord {
@@ -104,7 +105,7 @@ mod tests {
         let wanted = ClusterFile::read(&dir.join("cluster.toml")).unwrap().declaration().unwrap();
         let mut text = std::fs::read_to_string(dir.join("applied.json")).unwrap();
         for _ in 0..2 {
-            let record = serde_json::from_str::<AppliedRecord>(&text).unwrap().with_stage();
+            let record = open(&text).unwrap();
             assert_eq!(record.stage, HostStage::Member);
             assert_eq!(record.earlier.declaration(&wanted).as_ref(), Some(&wanted));
             text = serde_json::to_string(&record).unwrap();
