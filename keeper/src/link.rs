@@ -260,7 +260,7 @@ impl MonitorLink {
         report.keeper.clone_from(&self.keeper);
         report.nonce = rand::random();
         report.monitor_rank = self.join.monitor_rank;
-        report.monitors.clone_from(&self.link_state.borrow().listed.urls);
+        report.monitors = Some(self.link_state.borrow().listed.urls.clone());
         report.revision =
             self.link_state.borrow().answer.as_ref().map_or(Revision(0), |a| a.revision);
         Some(report)

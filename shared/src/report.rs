@@ -125,9 +125,9 @@ pub struct NodeReport {
     /// Missing or damaged data.
     #[serde(default, skip_serializing_if = "DataDamage::is_none")]
     pub damage: DataDamage,
-    /// The monitor's URLs, as this keeper process last received them.
+    /// The monitor's URLs, as this keeper process last received them. `None` until the report is sent.
     #[serde(default)]
-    pub monitors: Vec<String>,
+    pub monitors: Option<Vec<String>>,
     /// The node's certificate, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<ServedCertificate>,
@@ -340,7 +340,7 @@ impl NodeReport {
             needs_primary: false,
             end: None,
             damage: DataDamage::default(),
-            monitors: Vec::new(),
+            monitors: None,
             certificate: None,
             site: None,
             retained_from: None,

@@ -117,7 +117,13 @@ impl KeeperAgent {
 }
 
 impl MemberQuestions {
+    /// A PostgreSQL that hangs must not delay the words of its keeper, which expire.
     async fn repeat(self, member: GroupMember) {
+        let pause = self.own.assignment.timers.report_interval() / 2;
+        tokio::join!(self.repeat_for_word(&member), self.log_ends.repeat(member.id, pause));
+    }
+
+    async fn repeat_for_word(&self, member: &GroupMember) {
         let timers = self.own.assignment.timers;
         // An asynchronous primary has no proof but these promises. The monitor renews a lease while half of it is left.
         let margin_ms = self.own.address_for_promises().map_or(0, |_| timers.lease_ms * 2 / 5);
@@ -130,7 +136,7 @@ impl MemberQuestions {
                     && self.lease.right_at(then, GuardFacts::default()).is_by(RightSource::Lease)
             };
             if !is_granted(0) && !self.lease.is_replaced() {
-                tokio::join!(self.ask(&member), self.log_ends.ask(member.id));
+                self.ask(member).await;
             }
             let is_fresh =
                 self.lease.right().until > Some(clock::now().plus(timers.lease_ms * 7 / 8));

@@ -11,6 +11,7 @@ use postgres::session::{PostgresSession, SessionTarget};
 use shared::ids::NodeId;
 use shared::lsn::Lsn;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use tokio::sync::watch::Sender;
 
 const SET_BACK: &str = "set back";
@@ -32,20 +33,23 @@ struct LogQuestion {
 }
 
 impl LogEnds {
-    /// Asks the server of a member, if its answer is still needed.
-    pub(super) async fn ask(&self, member: NodeId) -> Option<()> {
-        let question = self.0.borrow().clone()?;
-        if question.ends.contains_key(&member) {
-            return None;
+    /// Asks the server of a member for as long as its answer is needed.
+    pub(super) async fn repeat(&self, member: NodeId, pause: Duration) {
+        let mut changes = self.0.subscribe();
+        let is_open = |question: &Option<LogQuestion>| {
+            question.as_ref().is_some_and(|question| !question.ends.contains_key(&member))
+        };
+        while let Ok(Some(question)) = changes.wait_for(is_open).await.map(|open| open.clone()) {
+            let Some(server) = question.servers.get(&member) else { return };
+            let end = end_of(server, question.written).await;
+            self.0.send_modify(|question| {
+                if let Some(question) = question {
+                    question.asked.insert(member);
+                    question.ends.extend(end.map(|end| (member, end)));
+                }
+            });
+            tokio::time::sleep(pause).await;
         }
-        let end = end_of(question.servers.get(&member)?, question.written).await;
-        self.0.send_modify(|question| {
-            if let Some(question) = question {
-                question.asked.insert(member);
-                question.ends.extend(end.map(|end| (member, end)));
-            }
-        });
-        Some(())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::KeeperState;
 use fsm::node::stored_right::{LeaseStanding, LeaseWaiver, StoredRight};
+use fsm::node::view::PersistedState;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::{Value, json};
 use shared::stored::{FormatNumber, StoredFields, take_flag};
@@ -19,9 +20,12 @@ impl Serialize for KeeperState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut stored =
             Self::serialize(self, serde_json::value::Serializer).map_err(ser::Error::custom)?;
+        // The claim of a former primary has no effect.
+        let is_primary = self.persisted.as_ref().is_some_and(PersistedState::is_primary);
+        let lease = if is_primary { self.right.lease } else { LeaseStanding::Confirmed };
         // A keeper of 0.5.0 ignores `format` and `right`. It rejects the file if this field is no boolean.
         if let Value::Object(fields) = &mut stored
-            && self.right != StoredRight::default()
+            && (StoredRight { lease, ..self.right }) != StoredRight::default()
         {
             fields.insert("claimed".to_owned(), "see right".into());
         }
@@ -92,6 +96,17 @@ mod tests {
                 stored.retain(|name, _| !["format", "right", "claimed"].contains(&name.as_str()));
                 assert_eq!(stored, expected, "{release}");
             }
+        }
+    }
+
+    #[test]
+    fn the_last_release_rejects_only_a_state_that_it_would_misread() {
+        for (node, is_rejected) in [("node1", true), ("node2", false)] {
+            let mut state = open(released("529b6513", node));
+            state.right = StoredRight::default();
+            assert_eq!(json!(state).get("claimed"), None);
+            state.right.claim();
+            assert_eq!(json!(state).get("claimed").is_some_and(Value::is_string), is_rejected);
         }
     }
 

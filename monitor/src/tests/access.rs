@@ -171,7 +171,7 @@ async fn an_existing_cluster_moves_to_https() {
     let database = TestDatabase::start().await;
     let monitor = TestMonitor::start(database.store()).await;
     let mut keeper = monitor.join("node1").await;
-    keeper.report.monitors = vec!["http://monitor:7432".to_owned()];
+    keeper.report.monitors = Some(vec!["http://monitor:7432".to_owned()]);
     assert!(keeper.talk(0).await.monitors.is_empty());
     let (_, answer) = monitor.post("/v1/https/require", &json!({})).await;
     assert_eq!(answer, json!({ "required": false, "waiting_for": ["node1"] }));

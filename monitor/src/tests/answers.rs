@@ -212,9 +212,10 @@ async fn the_urls_of_the_monitor_are_sent_once() {
     let database = TestDatabase::start().await;
     let monitor = TestMonitor::start(database.store()).await;
     let mut keeper = monitor.join("one").await;
+    keeper.report.monitors = Some(Vec::new());
     let received = keeper.talk(0).await.monitors;
     assert_eq!(received, ["http://monitor:7432"]);
-    keeper.report.monitors = received;
+    keeper.report.monitors = Some(received);
     assert!(keeper.talk(0).await.monitors.is_empty());
 }
 

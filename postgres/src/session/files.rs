@@ -69,18 +69,11 @@ impl PostgresSession {
     /// The first table or index of this session's database whose first file is missing. Each query looks at a limited
     /// number, since there may be millions.
     pub async fn lost_relation(&self) -> Result<Option<String>, SessionError> {
-        const BATCH: &str = "\
-            WITH batch AS MATERIALIZED (
-                SELECT oid, relpersistence, pg_relation_filepath(oid) AS path
-                FROM (SELECT oid, relpersistence FROM pg_class WHERE oid > $1 ORDER BY oid LIMIT 2000) AS page)
-            SELECT oid, path FROM batch
-            WHERE relpersistence = 'p' AND path IS NOT NULL AND (pg_stat_file(path, true)).size IS NULL
-            UNION ALL SELECT max(oid), NULL FROM batch HAVING count(*) > 0";
         // A file is removed after the commit that has dropped or replaced it. So a later snapshot no longer has its path.
-        const STILL: &str = "SELECT oid::regclass::text FROM pg_class WHERE oid = $1 AND pg_relation_filepath(oid) = $2";
+        const STILL: &str = "SELECT oid::regclass::text FROM pg_class WHERE oid = $1 AND relpersistence = 'p' AND pg_relation_filepath(oid) = $2";
         let mut after = Some(0_u32);
         while let Some(last) = after.take() {
-            for row in self.rows("look for the files of tables", BATCH, &[&last]).await? {
+            for row in self.rows("look for the files of tables", LOST_RELATIONS, &[&last]).await? {
                 let oid: u32 = column(&row, 0, "oid")?;
                 let Some(path) = column::<Option<String>>(&row, 1, "path")? else {
                     after = Some(oid);
@@ -100,6 +93,20 @@ impl PostgresSession {
         rows.first().map(|row| column(row, 0, "datname")).transpose()
     }
 }
+
+/// The relations after an OID that lack their file, and a row without a path that has the last OID of the batch.
+/// `pg_relation_filepath` is called only for mapped catalogs, since it keeps each relation in the memory of the session.
+const LOST_RELATIONS: &str = "\
+    WITH batch AS MATERIALIZED ( \
+         SELECT oid, relkind, relpersistence, relfilenode, reltablespace FROM pg_class WHERE oid > $1 ORDER BY oid LIMIT 2000), \
+    files AS MATERIALIZED ( \
+         SELECT batch.oid, CASE WHEN relfilenode = 0 THEN pg_relation_filepath(batch.oid) \
+                ELSE format('%s/%s/%s', CASE space WHEN 1663 THEN 'base' ELSE format('pg_tblspc/%s/PG_%s_%s', space, \
+                     current_setting('server_version_num')::int / 10000, catalog_version_no) END, own.oid, relfilenode) END AS path \
+           FROM batch, pg_control_system(), pg_database AS own, coalesce(nullif(reltablespace, 0), dattablespace) AS space \
+          WHERE datname = current_database() AND relpersistence = 'p' AND relkind IN ('r', 'i', 't', 'm', 'S')) \
+    SELECT oid, path FROM files WHERE (pg_stat_file(path, true)).size IS NULL \
+    UNION ALL SELECT max(oid), NULL FROM batch HAVING count(*) > 0";
 
 /// `DROP DATABASE` sets that limit before it removes the files.
 const LOST_DATABASES: &str = "\

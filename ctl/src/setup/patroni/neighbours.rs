@@ -264,7 +264,7 @@ fn small_file(path: &Path) -> String {
     {
         return String::new();
     }
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+    program::input::text(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
 #[cfg(test)]

@@ -186,7 +186,7 @@ pub(in crate::http) async fn answer_here(
     let trusts_others =
         authorities.is_some_and(|known| known != service.certificate().fingerprints());
     answer.renews_certificate |= trusts_others;
-    if trusts_others || monitors[..] != service.monitors()[..] {
+    if trusts_others || monitors.is_some_and(|known| known[..] != service.monitors()[..]) {
         answer.monitors = service.monitors().to_vec();
         answer.authority = service.certificate().trusted();
     }
