@@ -198,9 +198,14 @@ fn elsewhere(id: &str, start: u64, since: u64) -> JoinRequest {
     JoinRequest { host, rest, unchanged: false, process, ..self::process(id, start) }
 }
 
+/// The process "a" takes the place of the one with which node 1 has joined.
+fn restarted() -> JoinRequest {
+    JoinRequest { replaces: Some(request(1).process.id), ..process("a", 5) }
+}
+
 /// Node 1, whose process "a" with the start number 5 reported at 10,000.
 fn running() -> (GroupRecord, GroupView) {
-    let (record, _) = joined(&record(), &process("a", 5));
+    let (record, _) = joined(&record(), &restarted());
     let mut view = GroupView::starting(Millis(0), 0);
     let report = NodeReport::of_new_node("a");
     view.handle_report(&record, NodeId(1), report, Millis(10_000));
@@ -299,7 +304,7 @@ fn the_original_is_refused_after_a_move() {
 
 #[test]
 fn only_the_accepted_process_reports() {
-    let (old, _) = joined(&record(), &process("a", 5));
+    let (old, _) = joined(&record(), &restarted());
     let rejects = |record: &GroupRecord, keeper: &str| {
         is_superseded(&record.nodes[&NodeId(1)], &NodeReport::of_new_node(keeper))
     };
@@ -315,7 +320,7 @@ fn only_the_accepted_process_reports() {
 /// A monitor that was restored from a backup accepts the new address of a keeper that has moved since.
 #[test]
 fn an_old_record_learns_the_address() {
-    let (record, _) = joined(&record(), &process("a", 5));
+    let (record, _) = joined(&record(), &restarted());
     let moved = JoinRequest { unchanged: true, ..elsewhere("b", 9, 9) };
     let (next, _) = joined(&record, &JoinRequest { replaces: Some("a".to_owned()), ..moved });
     assert_eq!(next.nodes[&NodeId(1)].host, "elsewhere");

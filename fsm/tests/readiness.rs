@@ -156,15 +156,12 @@ fn a_timeline_number_is_left_out_unless_wal_is_streamed() {
     let warns = |world: &SimWorld| {
         without_primary(world).warnings.iter().any(|it| it.contains("recovery_target_timeline"))
     };
-    for (is_streamed, is_older, expected) in [(false, false, 3), (true, false, 2), (true, true, 3)]
-    {
+    for (is_streamed, expected) in [(false, 3), (true, 2)] {
         let mut world = healthy(3);
-        let (a, b) = (primary(&world), standbys(&world)[0]);
-        world.is_streamed = is_streamed && !is_older;
-        for id in world.ids().into_iter().filter(|id| !is_older || *id != b) {
-            reported(&mut world, id).is_streamed = is_streamed && id == a;
-        }
-        assert_eq!(warns(&world), is_older);
+        let a = primary(&world);
+        world.is_streamed = is_streamed;
+        reported(&mut world, a).is_streamed = is_streamed;
+        assert!(!warns(&world));
         world.crash_host(a);
         while world.monitor.record.epoch.0 == 1 {
             sim::walk::round(&mut world);

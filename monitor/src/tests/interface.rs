@@ -107,6 +107,8 @@ fn the_description_of_the_api_has_all_that_it_had() {
     before.retain(|line| !line.starts_with("/components/schemas"));
     before
         .retain(|line| !INTERNAL.iter().any(|route| line.starts_with(&format!("/paths/{route}"))));
+    // The address is IPv6 only if the operator has set such a `virtual-ip`.
+    before.retain(|line| !line.ends_with(r#"/virtual_ip/format: "ipv4""#));
     assert_eq!(&before - &now, BTreeSet::new());
 }
 

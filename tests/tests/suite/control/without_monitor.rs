@@ -105,7 +105,7 @@ async fn one_command_starts_two_of_three_nodes() -> Result<()> {
     ensure!(primary.run_keeper_tool("detach", &["--fenced"]).await?.success());
     workload.goes_on().await?;
     // The statement ends with the first proof by streaming. Then only that of a plain `detach` is left.
-    says(primary, "lease suspended: this primary serves without one").await?;
+    says(primary, "this primary serves because its standbys reply").await?;
     standby.kill_all()?;
     says(primary, "PostgreSQL not running").await?;
     cluster.pass()
