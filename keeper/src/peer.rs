@@ -98,7 +98,7 @@ impl<T> PeerContact<T> {
         }
     }
 
-    /// Its name at `/peers/{id}`.
+    /// The word for this result at `/peers/{id}`.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Answered(_) => "answered",

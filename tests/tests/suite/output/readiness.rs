@@ -228,7 +228,8 @@ async fn a_removed_socket_and_a_removed_database_are_named() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_that_has_lost_a_table_replaces_no_copy_of_it() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
-    let (primary, standby) = (cluster.primary().await?, cluster.standbys().await?[0]);
+    let primary = cluster.primary().await?;
+    let standby = cluster.standbys().await?[0];
     let sql = primary.sql().await?;
     sql.run("do $$ begin for n in 1..2000 loop execute format('create table t%s ()', n); end loop; end $$").await?;
     sql.run("create unlogged table scratch (); create table invoices as select 1 as id").await?;
