@@ -122,12 +122,15 @@ async fn history_files_do_not_wait_for_a_backup() -> Result<()> {
 async fn no_history_file_is_replaced() -> Result<()> {
     let repository = BackupRepository::new()?;
     let cluster = archived_by(&repository, 2).await?;
-    let other = repository.history_file(3)?;
-    fs::write(&other, "1\t0/1\tanother history\n")?;
+    // A promotion avoids the number of a file that a keeper has seen, so the other one appears afterwards.
+    repository.break_for("node2")?;
     let workload = cluster.workload().await?;
-    cluster.perform(&["switchover"]).await?;
+    cluster.perform(&["switchover", "node2"]).await?;
     cluster.settled().await?;
     let new = cluster.primary().await?;
+    let other = repository.history_file(3)?;
+    fs::write(&other, "1\t0/1\tanother history\n")?;
+    repository.mend("node2")?;
     warns(&cluster, new, "different contents").await?;
     ensure!(fs::read_to_string(&other)?.contains("another"), "it was replaced");
     fs::remove_file(&other)?;
