@@ -11,7 +11,9 @@ mod cluster_file;
 mod declare;
 mod git;
 pub mod host_files;
+mod host_service;
 mod leftovers;
+mod parameters;
 mod patroni;
 mod plan;
 mod platform;
@@ -30,7 +32,9 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
 use cluster_file::ClusterOptions;
+use postgres::datadir::DataDir;
 use serde_json::{Value, json};
+use shared::settings::FormationKey;
 use std::path::PathBuf;
 
 /// Sets up a cluster from one file, and keeps it as the file says
@@ -50,6 +54,8 @@ enum SetupAction {
     Undo(undo::UndoOptions),
     /// Puts new tokens of the running cluster into the file, as after `pgtandem tls rotate-authority`
     Secrets(secrets::SecretsOptions),
+    /// Prints the JSON schema of the file, for editors
+    Schema,
     /// Runs the scripts of a former Patroni with their arguments; for the hooks that `setup new` writes
     Callback(patroni::CallbackOptions),
     /// Puts the values of the Helm chart in force; for its Job
@@ -70,6 +76,19 @@ struct NewOptions {
     secrets: Option<PathBuf>,
     #[command(flatten)]
     cluster: ClusterOptions,
+    /// Takes backups with pgBackRest, with this line of its configuration, such as repo1-path=/mnt/backups; may be given
+    /// several times
+    #[arg(long, value_name = "OPTION=VALUE", value_parser = values::pgbackrest_option, hide_env_values = true)]
+    pgbackrest: Vec<(String, String)>,
+    /// A setting of the formation, such as node-timeout=5s; may be given several times
+    #[arg(long, value_name = "KEY=VALUE", value_parser = values::setting)]
+    settings: Vec<(FormationKey, String)>,
+    /// A setting of a node, such as node3.zone=b, or its pgdata, waldir, bin-dir or serve-reads; may be given several times
+    #[arg(long, value_name = "NODE.KEY=VALUE", value_parser = values::node_value)]
+    nodes: Vec<values::NodeValue>,
+    /// A parameter of PostgreSQL for all nodes, such as `work_mem=8MB`; may be given several times
+    #[arg(long, value_name = "NAME=VALUE", value_parser = values::parameter)]
+    parameters: Vec<(String, String)>,
 }
 
 impl SetupCommand {
@@ -81,6 +100,11 @@ impl SetupCommand {
         }
         let (document, text) = match self.what {
             SetupAction::New(options) => options.create()?,
+            SetupAction::Schema => {
+                let schema = cluster_file::schema::of_file();
+                let text = serde_json::to_string_pretty(&schema)?;
+                (schema, text)
+            }
             SetupAction::Callback(options) => return options.run(),
             SetupAction::Apply(options) => {
                 let done = Box::pin(options.apply()).await?;
@@ -107,6 +131,14 @@ impl SetupCommand {
 
 impl NewOptions {
     fn create(mut self) -> Result<(Value, String), CommandFailure> {
+        self.cluster.pgbackrest = self.pgbackrest;
+        self.cluster.settings.extend(self.settings);
+        self.cluster.parameters.extend(self.parameters);
+        self.nodes.iter().for_each(|given| self.cluster.set_node_value(given));
+        let adopted = self.cluster.pgdata.as_ref().filter(|_| self.cluster.adopt);
+        let found = adopted.and_then(|dir| postgres::layout::port(&DataDir::new(dir)));
+        self.cluster.port =
+            self.cluster.port.or(found.filter(|port| *port != self.cluster.ports().0));
         let path = self.from_patroni.as_deref();
         let takeover = path.map(|path| patroni::describe(path, &mut self.cluster)).transpose()?;
         let takeover = takeover.unwrap_or_default();

@@ -67,7 +67,7 @@ pub fn check(
     value: &str,
 ) -> Result<String, SettingRefusal> {
     let bad = |text: String| refusal(ErrorReason::BadValue, format!("{name}: {text}"));
-    if value.chars().any(char::is_control) {
+    if value.chars().any(|c| c.is_control() && c != '\t') {
         return Err(bad("the value has a line break or another control character".to_owned()));
     }
     let Some((_, known)) = find(catalogue, name) else { return Ok(value.to_owned()) };

@@ -2,6 +2,7 @@
 
 mod access;
 mod addresses;
+mod adopted;
 pub mod archiving;
 pub(crate) mod encryption;
 pub mod files;
@@ -40,6 +41,8 @@ pub struct ServerConfiguration {
     files: ScopedValue<files::FileWatch>,
     /// When the server last checked the files, and its `pg_conf_load_time()` then.
     checked: ScopedValue<Option<(Millis, String)>>,
+    /// This run of the server was compared with the one that was adopted.
+    is_compared: ScopedValue<bool>,
     /// They stay until the next server has answered: an election may restart it.
     features: ScopedValue<Option<ServerFeatures>>,
     /// The server has had a sync set from outside pgtandem, and no barrier has been passed since.
@@ -57,6 +60,7 @@ impl ServerConfiguration {
             encryption: encryption::ServerEncryption::default(),
             files: scopes.data.value(),
             checked: scopes.run.value(),
+            is_compared: scopes.run.value(),
             features: scopes.data.value(),
             is_overridden: scopes.run.value(),
         }

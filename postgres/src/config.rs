@@ -5,9 +5,14 @@
 //! written again before the signs of its last content were seen). Not here: the choice of settings, reloads, and
 //! `postgresql.auto.conf`, which overrides this file (see [`crate::session::PostgresSession::setting`]).
 
+mod line;
+
+pub use line::{quote, setting};
+
 use crate::datadir::DataDir;
 use crate::durable::{DurableError, WriteResult};
 use crate::owner::SystemUser;
+use line::unquote;
 use std::path::PathBuf;
 use std::{fs, io};
 
@@ -197,41 +202,6 @@ pub fn assignment(text: &str) -> Result<(String, String), &'static str> {
         }
         Some(_) | None => Err("write one parameter like work_mem=8MB"),
     }
-}
-
-/// Quotes a value for PostgreSQL's guc-file.l: `''` is a quote, and `\` starts an escape.
-pub fn quote(value: &str) -> String {
-    let mut text = String::from("'");
-    for c in value.chars() {
-        match c {
-            '\'' => text.push_str("''"),
-            '\\' => text.push_str("\\\\"),
-            '\n' => text.push_str("\\n"),
-            '\r' => text.push_str("\\r"),
-            other => text.push(other),
-        }
-    }
-    text.push('\'');
-    text
-}
-
-fn unquote(text: &str) -> Option<String> {
-    let inner = text.strip_prefix('\'')?.strip_suffix('\'')?;
-    let mut value = String::new();
-    let mut chars = inner.chars();
-    while let Some(c) = chars.next() {
-        value.push(match c {
-            '\'' => chars.next().filter(|next| *next == '\'')?,
-            '\\' => match chars.next()? {
-                'n' => '\n',
-                'r' => '\r',
-                '\\' => '\\',
-                _ => return None,
-            },
-            other => other,
-        });
-    }
-    Some(value)
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ fn with_block(text: &[u8], rules: &[String]) -> Vec<u8> {
 }
 
 /// All lines outside managed blocks. If the end line of a block was deleted, only its begin line is skipped.
-fn users_lines(text: &[u8]) -> Vec<&[u8]> {
+pub(crate) fn users_lines(text: &[u8]) -> Vec<&[u8]> {
     let is = |line: &[u8], marker: &str| line.trim_ascii() == marker.as_bytes();
     let mut kept = Vec::new();
     let mut block: Option<Vec<&[u8]>> = None;

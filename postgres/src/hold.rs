@@ -11,11 +11,10 @@ use crate::durable::{self, DurableError, WriteResult};
 use crate::instance::ServerInstance;
 use crate::programs::PostgresProgram;
 use rustix::fs::StatVfsMountFlags;
-use std::ffi::OsString;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};
-use std::{env, fs};
 use tokio::process::Command;
 
 /// The setting that loads the library.
@@ -119,12 +118,12 @@ fn install(ServerInstance { data_dir, owner, .. }: &ServerInstance) -> Result<()
 pub(crate) fn server_command(instance: &ServerInstance) -> Result<Command, HoldError> {
     install(instance)?;
     // The path is relative, since the list cannot contain a space.
-    let mut preload = OsString::from(format!("LD_PRELOAD=./{}.so:", *NAME));
-    preload.extend(env::var_os("LD_PRELOAD"));
+    let script =
+        format!(r#"cd "$0" && export LD_PRELOAD="./{}.so:$LD_PRELOAD" && exec "$@""#, *NAME);
     let command = || {
         // The programs that change the user and the session could not load the library.
-        let mut command = instance.owner.session_command("/usr/bin/env");
-        command.arg("-C").arg(instance.data_dir.path()).arg(&preload);
+        let mut command = crate::environment::server_command(instance, "/bin/sh");
+        command.args(["-c", &script]).arg(instance.data_dir.path());
         command.arg(instance.programs.path(PostgresProgram::Postgres));
         command
     };

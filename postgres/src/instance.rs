@@ -218,7 +218,7 @@ impl ServerInstance {
 
 /// Sets messages to English, and keeps statements out of the log. Commits must not wait for standbys: the managed
 /// file may block them by `synchronous_standby_names`, and no standby can connect.
-const SINGLE_USER_SETTINGS: [&str; 12] = [
+pub(crate) const SINGLE_USER_SETTINGS: [&str; 12] = [
     "session_preload_libraries=",
     "default_transaction_read_only=off",
     "synchronous_commit=local",

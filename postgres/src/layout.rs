@@ -11,18 +11,25 @@ mod conf;
 mod foreign;
 mod outside;
 mod own;
+mod rehearsal;
+mod rules;
 
 pub use foreign::fit_to_this_host;
 pub use outside::{include_own_settings, link_own_rules};
-pub use own::{OwnSettings, own_files};
+pub use own::{OwnSettings, own_digest, own_files};
+pub use rehearsal::{ConfigDifference, DifferenceCause};
 
-use crate::config::START_FILE;
+use crate::config::{self, START_FILE};
 use crate::datadir::DataDir;
 use crate::durable::{self, DurableError, WriteResult};
+use crate::environment::ServerVariables;
 use crate::instance::ServerInstance;
 use crate::owner::SystemUser;
+use crate::pidfile::PidFile;
+use crate::process;
 use crate::run::ProgramError;
-use conf::EffectiveConfig;
+use conf::{EffectiveConfig, unreadable};
+use rules::CombinedRules;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -81,17 +88,9 @@ pub enum LayoutError {
     /// Files include each other.
     #[error("{} is included too deeply: does it include itself?", .0.display())]
     TooDeep(PathBuf),
-    /// The HBA rules refer to other files.
-    #[error(
-        "{} has '{word}', which refers to another file: write the values here instead",
-        path.display()
-    )]
-    Refers {
-        /// The path.
-        path: PathBuf,
-        /// The reference.
-        word: String,
-    },
+    /// The new files cannot be tried.
+    #[error("cannot try the new configuration in /tmp")]
+    Rehearsal(#[source] io::Error),
     /// A file cannot be written.
     #[error(transparent)]
     Durable(#[from] DurableError),
@@ -107,6 +106,14 @@ pub struct ConfigLayout {
     pub config: PathBuf,
     /// The `pg_hba.conf` that is in effect until then.
     pub rules: PathBuf,
+    /// The same for `pg_ident.conf`.
+    mappings: PathBuf,
+    /// The files in effect that a clone would lack. The server no longer reads them afterwards.
+    pub elsewhere: Vec<PathBuf>,
+    /// The new rules have the content of files that the present ones only name.
+    combines_rules: bool,
+    /// The settings on the command line of the last start.
+    command_line: Vec<(String, String)>,
     /// The names of the files and their new content.
     files: Vec<(&'static str, Vec<u8>)>,
     /// Lines that have to be removed.
@@ -148,10 +155,13 @@ impl ConfigLayout {
         });
         conf.add(&started.settings, COMMAND_LINE);
         let own = |name: &str| dir.join(name);
-        let is_complete =
-            is_same(&config, &own("postgresql.conf")) && conf.is_all_in(&dir.canonical());
+        let mut elsewhere = conf.files.clone();
+        elsewhere.retain(|path| !is_cloned(path, dir));
+        let is_complete = is_same(&config, &own("postgresql.conf"))
+            && elsewhere.is_empty()
+            && conf.is_as_written();
         let leads = outside::may_lead(&config, dir);
-        let mut needs_restart = !leads && !is_same(&config, &own("postgresql.conf"))
+        let needs_restart = !leads && !is_same(&config, &own("postgresql.conf"))
             || started.settings.iter().any(|(name, _)| !FIXED_AT_START.contains(&name.as_str()));
         let mut files = Vec::new();
         if !is_complete {
@@ -167,19 +177,61 @@ impl ConfigLayout {
             conf.taken_out.extend(auto.taken_out);
             conf.prevents_standbys |= auto.prevents_standbys;
         }
-        let rules = conf.hba_file.clone().unwrap_or_else(|| home.join("pg_hba.conf"));
-        let others = [("pg_hba.conf", conf.hba_file), ("pg_ident.conf", conf.ident_file)];
-        for (name, configured) in others {
-            let path = configured.unwrap_or_else(|| home.join(name));
-            if !is_same(&path, &own(name)) {
-                files.push((name, read_rules(&path)?));
-                needs_restart |= !leads || path != config.with_file_name(name);
-            }
-        }
         let start = config.with_file_name("start.conf");
-        let start = Some(start).filter(|path| !is_complete && path.exists());
-        let needs_restart = needs_restart || conf.prevents_standbys;
-        Ok(Self { config, rules, files, taken_out: conf.taken_out, needs_restart, start })
+        let mut layout = Self {
+            rules: conf.hba_file.unwrap_or_else(|| home.join("pg_hba.conf")),
+            mappings: conf.ident_file.unwrap_or_else(|| home.join("pg_ident.conf")),
+            config,
+            elsewhere,
+            combines_rules: false,
+            command_line: started.settings,
+            files,
+            taken_out: conf.taken_out,
+            needs_restart: needs_restart || conf.prevents_standbys,
+            start: Some(start).filter(|path| !is_complete && path.exists()),
+        };
+        layout.add_rules(dir, "pg_hba.conf", &layout.rules.clone(), leads)?;
+        layout.add_rules(dir, "pg_ident.conf", &layout.mappings.clone(), leads)?;
+        Ok(layout)
+    }
+
+    /// With `leads`, the files beside the present `postgresql.conf` can become links to the data directory.
+    fn add_rules(
+        &mut self,
+        dir: &DataDir,
+        name: &'static str,
+        path: &Path,
+        leads: bool,
+    ) -> Result<(), LayoutError> {
+        let is_own = is_same(path, &dir.join(name));
+        let CombinedRules { text, mut files, fault } = CombinedRules::read(path);
+        let names_others = files.len() > 1;
+        files.retain(|file| file.exists() && !is_cloned(file, dir));
+        if is_own && files.is_empty() {
+            return Ok(());
+        }
+        fault.map_or(Ok(()), Err)?;
+        self.files.push((name, text));
+        self.elsewhere.extend(files);
+        self.combines_rules |= names_others;
+        self.needs_restart |= !is_own && (!leads || path != self.config.with_file_name(name));
+        Ok(())
+    }
+
+    /// The variables of the running server with this process ID, and those that Debian gives it at a start. Blocks on the
+    /// disk.
+    pub fn variables(&self, pid: Option<i32>) -> Result<ServerVariables, LayoutError> {
+        let file = self.start.as_ref().map(|start| start.with_file_name("environment"));
+        let text = file.and_then(|file| fs::read(file).ok()).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let lines = text.lines().filter_map(config::setting);
+        let mut all: ServerVariables =
+            lines.map(|(name, value)| (name.into(), value.into())).collect();
+        if let Some(pid) = pid {
+            let path = PathBuf::from(format!("/proc/{pid}/environ"));
+            all.0.extend(ServerVariables::of_process(pid).map_err(unreadable(&path))?.0);
+        }
+        Ok(all)
     }
 
     /// Whether the data directory already has the complete configuration.
@@ -216,7 +268,11 @@ impl ConfigLayout {
             {
                 dir.write(format!("{name}.before-pgtandem"), &before, owner)?;
             }
-            dir.write(name, text, owner)?;
+            // A write would follow a link, which a clone would lack.
+            let new = dir.join(format!("{name}.pgtandem-draft"));
+            dir.write(&new, text, owner)?;
+            fs::rename(new, &path).map_err(DurableError::io("rename to", &path))?;
+            durable::sync_dir(dir.path())?;
         }
         Ok(())
     }
@@ -248,6 +304,13 @@ pub fn setting(dir: &DataDir, name: &str) -> Option<String> {
         .map(|(_, value)| value.clone())
         .or_else(|| in_file(&dir.join(AUTO)))
         .or_else(|| in_file(&config))
+}
+
+/// The port of a cluster: that of its running server, or else the configured one. Blocks on the disk.
+pub fn port(dir: &DataDir) -> Option<u16> {
+    let lock = PidFile::parse(&fs::read_to_string(dir.join("postmaster.pid")).unwrap_or_default());
+    let running = lock.filter(|lock| process::is_postgres_of(lock.pid, &dir.canonical()));
+    running.and_then(|lock| lock.port).or_else(|| setting(dir, "port")?.parse().ok())
 }
 
 /// The options of the server's last start: the directory, the configuration file, and settings.
@@ -290,7 +353,7 @@ impl StartOptions {
                 // That one only adds the managed file.
                 "config_file" if value.ends_with(START_FILE) => {}
                 "config_file" => started.config = Some(PathBuf::from(value)),
-                name => started.settings.push((name.to_owned(), value.to_owned())),
+                name => started.settings.push((name.to_ascii_lowercase(), value.to_owned())),
             }
         }
         started
@@ -332,17 +395,11 @@ fn is_same(one: &Path, other: &Path) -> bool {
     one == other || found(one) == found(other)
 }
 
-/// Reads HBA rules. They must not refer to other files, which would not be moved.
-fn read_rules(path: &Path) -> Result<Vec<u8>, LayoutError> {
-    let text =
-        fs::read(path).map_err(|source| LayoutError::Read { path: path.to_owned(), source })?;
-    let lines = String::from_utf8_lossy(&text);
-    let rules = lines.lines().map(|line| line.split('#').next().unwrap_or_default());
-    let refers = |word: &&str| word.starts_with('@') || word.starts_with("include");
-    if let Some(word) = rules.flat_map(|rule| rule.split([' ', '\t', ','])).find(refers) {
-        return Err(LayoutError::Refers { path: path.to_owned(), word: word.to_owned() });
-    }
-    Ok(text)
+/// Whether a clone of the data directory has this file. `pg_basebackup` leaves out links.
+fn is_cloned(path: &Path, dir: &DataDir) -> bool {
+    let mut below = path.ancestors().take_while(|part| !is_same(part, dir.path()));
+    fs::canonicalize(path).is_ok_and(|real| real.starts_with(dir.canonical()))
+        && below.all(|part| !part.is_symlink())
 }
 
 #[cfg(test)]
@@ -427,7 +484,7 @@ mod tests {
         write(dir.join("pg_ident.conf"), "");
         write(etc.join("h"), "host all @admins all scram-sha-256");
         let refused = ConfigLayout::of(&dir).unwrap_err().to_string();
-        assert!(refused.contains("'@admins'"), "{refused}");
+        assert!(refused.contains("/admins, which the configuration names"), "{refused}");
         write(etc.join("h"), "new");
         let layout = ConfigLayout::of(&dir).unwrap();
         assert_eq!(layout.names().collect::<Vec<_>>(), ["postgresql.conf", "pg_hba.conf"]);
@@ -435,6 +492,20 @@ mod tests {
         layout.bring_in(&dir, &SystemUser::current()).unwrap();
         assert_eq!(fs::read(dir.join("pg_hba.conf")).unwrap(), b"new");
         assert_eq!(fs::read(dir.join("pg_hba.conf.before-pgtandem")).unwrap(), b"old");
+        assert!(ConfigLayout::of(&dir).unwrap().is_complete());
+    }
+
+    #[test]
+    fn links_and_directories_that_a_clone_would_lack_are_written_out() {
+        let (_base, dir, etc) = places();
+        let include = format!("include_dir '{}'\n", etc.join("conf.d").display());
+        write(dir.join("postgresql.conf"), &include);
+        write(etc.join("h"), "local all all peer\n");
+        std::os::unix::fs::symlink(etc.join("h"), dir.join("pg_hba.conf")).unwrap();
+        let layout = ConfigLayout::of(&dir).unwrap();
+        assert_eq!(layout.elsewhere, [etc.join("conf.d"), dir.join("pg_hba.conf")]);
+        assert!(!layout.needs_restart);
+        layout.bring_in(&dir, &SystemUser::current()).unwrap();
         assert!(ConfigLayout::of(&dir).unwrap().is_complete());
     }
 

@@ -16,6 +16,7 @@ pub use cause::CrashCause;
 pub use life_sign::LifeSign;
 pub use suspend::ServerSuspension;
 
+use crate::environment;
 use crate::hold;
 use crate::instance::ServerInstance;
 use crate::log_file;
@@ -224,7 +225,8 @@ impl Postmaster {
         let before = pid_file_written(instance);
         let log_error = |source| PostmasterError::Log { path: instance.log_path.clone(), source };
         let program = instance.programs.path(PostgresProgram::Postgres);
-        let mut command = command.unwrap_or_else(|| instance.owner.session_command(&program));
+        let mut command =
+            command.unwrap_or_else(|| environment::server_command(instance, &program));
         command.arg("-D").arg(instance.data_dir.path());
         for setting in settings {
             command.args(["-c", setting]);

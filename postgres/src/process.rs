@@ -4,10 +4,12 @@
 //! here: the roles of the server's processes ([`crate::postmaster`]).
 
 use procfs::FromRead as _;
-use procfs::process::{ProcState, Stat, StatFlags, Status};
+use procfs::ProcError;
+use procfs::process::{ProcState, Process, Stat, StatFlags, Status};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::{AddressFamily, Shutdown, sockopt};
 use rustix::process::{Gid, Pid, PidfdFlags, PidfdGetfdFlags, Signal, Uid};
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt as _;
@@ -138,7 +140,7 @@ fn works_in(proc: &Path, dir: &Path) -> io::Result<bool> {
 
 /// Linux shows the working directory to the user of the process, and to root only with `CAP_SYS_PTRACE`, which
 /// containers do not have. In that case, a thread with the user of the process reads it.
-fn as_its_user(proc: &Path, read: impl Fn() -> io::Result<bool> + Sync) -> io::Result<bool> {
+fn as_its_user<T: Send>(proc: &Path, read: impl Fn() -> io::Result<T> + Sync) -> io::Result<T> {
     match read() {
         Err(error)
             if error.kind() == io::ErrorKind::PermissionDenied
@@ -162,6 +164,17 @@ pub(crate) fn has_mapped(pid: i32, part: &str) -> bool {
     let proc = PathBuf::from(format!("/proc/{pid}"));
     let read = || Ok(String::from_utf8_lossy(&fs::read(proc.join("maps"))?).contains(part));
     as_its_user(&proc, read).unwrap_or(false)
+}
+
+/// The variables with which a process was started.
+pub(crate) fn variables(pid: i32) -> io::Result<HashMap<OsString, OsString>> {
+    let read = || {
+        Process::new(pid).and_then(|process| process.environ()).map_err(|error| {
+            let is_denied = matches!(error, ProcError::PermissionDenied(_));
+            if is_denied { io::ErrorKind::PermissionDenied.into() } else { io::Error::other(error) }
+        })
+    };
+    as_its_user(Path::new(&format!("/proc/{pid}")), read)
 }
 
 /// Whether this is a server process that has ended and was not reaped by its parent yet.

@@ -65,15 +65,7 @@ pub fn parse<T: Args>(text: &str, others: OtherKeys) -> Result<T, String> {
     options(text, table(text)?.get_ref(), others)
 }
 
-/// Parses the options of a text, and returns the entries of its tables in the order of the text.
-pub fn parse_with_tables<T: Args>(text: &str) -> Result<(T, Vec<TableEntry>), String> {
-    let all = table(text)?.into_inner().into_iter();
-    let (nested, plain): (DeTable<'_>, DeTable<'_>) =
-        all.partition(|(_, value)| value.get_ref().is_table());
-    Ok((options(text, &plain, OtherKeys::Rejected)?, tables::entries(text, &nested)?))
-}
-
-/// Parses all entries of a text, whatever their keys and values are.
+/// Parses all entries of a text in their order, whatever their keys and values are.
 pub fn entries(text: &str) -> Result<Vec<TableEntry>, String> {
     tables::entries(text, table(text)?.get_ref())
 }
@@ -111,7 +103,7 @@ fn options<T: Args>(text: &str, keys: &DeTable<'_>, others: OtherKeys) -> Result
 }
 
 /// Whether a key is a misspelling of a known one.
-fn is_slip(key: &str, known: &str) -> bool {
+pub fn is_slip(key: &str, known: &str) -> bool {
     key.len() < 2 * known.len()
         && strsim::osa_distance(&key.to_lowercase(), known) <= 1 + known.len() / 7
 }
@@ -215,7 +207,7 @@ fn is_word(text: &str, span: &Range<usize>) -> bool {
 }
 
 /// The line of a position, and its key.
-fn place(text: &str, position: usize) -> String {
+pub fn place(text: &str, position: usize) -> String {
     let number = text.bytes().take(position).filter(|byte| *byte == b'\n').count();
     let line = text.lines().nth(number).unwrap_or_default();
     let is_key = |key: &&str| key.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));

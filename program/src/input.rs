@@ -28,7 +28,7 @@ pub fn text(content: &[u8]) -> Cow<'_, str> {
     UTF_8.decode(content).0
 }
 
-/// The same for a text in which no byte may be replaced. The error names the line.
+/// The text of a file in which no byte may be replaced. The error names the line.
 pub fn exact_text(content: &[u8]) -> Result<Cow<'_, str>, String> {
     let (text, _, is_malformed) = UTF_8.decode(content);
     let is_wrong = |c: char| c == '\0' || is_malformed && c == char::REPLACEMENT_CHARACTER;

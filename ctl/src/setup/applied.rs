@@ -2,14 +2,14 @@
 
 mod stored;
 
-use super::plan::facts::HostStage;
+use super::plan::facts::{HostService, HostStage};
 use super::unusable;
 use crate::failure::CommandFailure;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 pub use stored::EarlierRecord;
 
 const FILE: &str = "etc/pgtandem/applied.json";
@@ -24,9 +24,12 @@ pub struct AppliedRecord {
     /// The hashes of the contents that were written. A file with another one was changed by the operator.
     contents: BTreeSet<String>,
     /// The services that were enabled.
-    pub services: BTreeSet<String>,
+    pub services: BTreeSet<HostService>,
     /// Those that have not read their newest file.
-    pub outdated: BTreeSet<String>,
+    pub outdated: BTreeSet<HostService>,
+    /// The files with which a service has worked, until it has started with the new ones.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_files: BTreeMap<HostService, BTreeMap<PathBuf, String>>,
     pub stage: HostStage,
     #[serde(flatten)]
     pub earlier: EarlierRecord,
@@ -61,9 +64,9 @@ impl AppliedRecord {
     }
 
     /// Records that a service is about to start with its newest file.
-    pub fn write_start_of(&mut self, unit: &str) -> Result<(), CommandFailure> {
-        self.services.insert(unit.to_owned());
-        self.outdated.remove(unit);
+    pub fn write_start_of(&mut self, unit: HostService) -> Result<(), CommandFailure> {
+        self.services.insert(unit);
+        self.outdated.remove(&unit);
         self.write(Path::new("/"))
     }
 

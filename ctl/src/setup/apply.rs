@@ -6,6 +6,8 @@ mod task;
 
 use super::applied::AppliedRecord;
 use super::cluster_file::ClusterFile;
+use super::host_service::HostService;
+use super::plan::files;
 use super::{rounds, secrets, services, unusable};
 use crate::failure::CommandFailure;
 use file_changes::FilePlan;
@@ -51,7 +53,7 @@ pub struct AppliedHost {
     written: Vec<String>,
     /// The copies of the files that were replaced.
     kept: Vec<String>,
-    services: Vec<&'static str>,
+    services: Vec<HostService>,
     /// Those of services and of the cluster.
     changes: Vec<String>,
     notes: Vec<String>,
@@ -79,8 +81,13 @@ impl ApplyOptions {
                 rounds::run(&mut ApplyTask::new(self, &file, &plan, record, &mut done)?).await?;
             done.notes.extend(notes);
             done.changes.dedup();
-        } else if !self.dry_run {
-            done.kept = plan.write(self.root(), &mut record)?;
+        } else {
+            files::check(&file.options, &plan.host, &plan.facts, None)?;
+            let conflict = files::port_conflict(&file.options, &plan.facts);
+            done.notes.extend(conflict.map(|text| format!("warning: {text}")));
+            if !self.dry_run {
+                done.kept = plan.write(self.root(), &mut record)?;
+            }
         }
         done.changed = !done.written.is_empty() || !done.changes.is_empty();
         Ok(done)

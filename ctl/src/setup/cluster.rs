@@ -87,6 +87,7 @@ impl<'a> LiveCluster<'a> {
         });
         Ok(ClusterFacts {
             primary: status.primary.clone(),
+            epoch: status.epoch,
             is_writable: status.writable,
             is_forming: status.phase == shared::api::PhaseKind::Forming,
             nodes: status.nodes.iter().map(|node| member(&status, node)).collect(),

@@ -1,13 +1,21 @@
 //! The file that describes a cluster, and the hosts that follow from it.
 
 mod declared;
+mod document;
+pub mod schema;
+mod stored;
+mod syntax;
 mod tables;
+#[cfg(test)]
+mod tests;
 mod text;
+mod texts;
 
-pub use tables::{OptionTable, ProgramOption};
+pub use document::{ALL_HOSTS, ClusterOptions, FileSecrets, HostOptions, NodeTable};
+pub use tables::OptionTable;
 
 use super::unusable;
-use super::values::{self, ListedHost, NodeValue};
+use super::values::{ListedHost, NodeValue};
 use crate::failure::CommandFailure;
 use crate::text::host_port;
 use net::secrets::{HashedToken, MonitorSecrets};
@@ -15,133 +23,24 @@ use net::token::TokenText;
 use postgres::datadir::DataDir;
 use postgres::outside::OutsidePrimary;
 use program::file;
-use shared::balancer::BalancerAddress;
-use shared::settings::{FormationKey, GroupSettings};
-use shared::virtual_ip::VirtualIp;
-use std::collections::BTreeSet;
+use shared::settings::{FormationKey, GroupSettings, NodeKey};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use tables::FileEntries;
 
 /// The least number of monitors that survives the loss of one, and the default.
 pub const MONITORS: usize = 3;
 pub const MONITOR_PORT: u16 = 7432;
 pub const PGDATA: &str = "/var/lib/postgresql/tandem";
 
-#[derive(Debug, Default, clap::Args)]
-pub struct ClusterOptions {
-    /// The addresses or names of the data hosts, separated by commas. Without a NAME, they are node1, node2 and so on
-    #[arg(long, value_name = "[NAME=]HOST", value_delimiter = ',', value_parser = values::listed_host)]
-    pub hosts: Vec<ListedHost>,
-    /// The hosts that run a monitor: one, or three and more; they need not have data [default: the first three hosts]
-    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = values::host)]
-    pub monitors: Vec<String>,
-    /// Runs HAProxy on each host, which applications reach by this name. The next port is for reads [default port: 5000]
-    #[arg(long, value_name = "HOST[:PORT]")]
-    pub balancer: Option<BalancerAddress>,
-    /// A free address that moves with the primary, if all data hosts are in its network
-    #[arg(long, value_name = "ADDRESS[/PREFIX]")]
-    pub virtual_ip: Option<VirtualIp>,
-    /// Takes backups with pgBackRest, with this line of its configuration, such as repo1-path=/mnt/backups; may be given
-    /// several times
-    #[arg(long, value_name = "OPTION=VALUE", value_parser = values::pgbackrest_option, hide_env_values = true)]
-    pub pgbackrest: Vec<String>,
-    /// The data directory [default: /var/lib/postgresql/tandem]
-    #[arg(long, value_name = "DIR", value_parser = values::path)]
-    pub pgdata: Option<PathBuf>,
-    /// The directory of WAL [default: in the data directory]
-    #[arg(long, value_name = "DIR", value_parser = values::path)]
-    pub waldir: Option<PathBuf>,
-    /// The data directories have a primary and its standbys already. No new cluster is created
-    #[arg(long)]
-    pub adopt: bool,
-    /// The cluster begins as a standby cluster of this outside primary, such as 'host=db1 user=replicator'
-    #[arg(long, value_name = "CONNINFO", conflicts_with = "adopt")]
-    pub follow: Option<String>,
-    /// The directory of PostgreSQL's binaries [default: those of the data's version, else the newest]
-    #[arg(long, value_name = "DIR", value_parser = values::path)]
-    pub bin_dir: Option<PathBuf>,
-    /// The port of PostgreSQL [default: 5432]
-    #[arg(long)]
-    pub port: Option<u16>,
-    /// The port of the keepers, for load balancers [default: 8008]
-    #[arg(long, value_name = "PORT")]
-    pub rest_port: Option<u16>,
-    /// The superuser of the cluster [default: postgres]
-    #[arg(long, value_name = "NAME")]
-    pub superuser: Option<String>,
-    /// The locale of a new cluster [default: C.UTF-8]
-    #[arg(long)]
-    pub locale: Option<String>,
-    /// The encoding of a new cluster [default: UTF8]
-    #[arg(long)]
-    pub encoding: Option<String>,
-    /// A setting of the formation, such as node-timeout=5s; may be given several times
-    #[arg(long, value_name = "KEY=VALUE", value_parser = values::setting)]
-    pub settings: Vec<(FormationKey, String)>,
-    /// A setting of a node, such as node3.zone=b, or its pgdata, waldir, bin-dir or serve-reads; may be given several times
-    #[arg(long, value_name = "NODE.KEY=VALUE", value_parser = values::node_value)]
-    pub nodes: Vec<NodeValue>,
-    /// A parameter of PostgreSQL for all nodes, such as `work_mem=8MB`; may be given several times
-    #[arg(long, value_name = "NAME=VALUE", value_parser = values::parameter)]
-    pub parameters: Vec<(String, String)>,
-    /// A line of `pg_hba.conf` for all nodes; may be given several times
-    #[arg(long, value_name = "RULE", value_parser = fsm::pgsettings::access_rules::check_rule)]
-    pub access_rules: Vec<String>,
-    /// The parameters of single nodes.
-    #[arg(skip)]
-    pub node_parameters: Vec<NodeValue>,
-    /// The options and the environment of keepers and monitors.
-    #[arg(skip)]
-    pub programs: Vec<ProgramOption>,
-    /// With --adopt: the replication slots of the standbys, which are dropped once all hosts have a keeper
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    pub former_slots: Vec<String>,
-    /// Takes Patroni over although the things with these names are in the way
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    pub waive: Vec<String>,
-}
+/// The plain keys that the file of the secrets may have.
+const OF_SECRETS: [&str; 6] =
+    ["follow", "access-rules", "site-key", "join-token", "admin-token", "monitor-secrets"];
 
-#[derive(Debug, Default, clap::Args)]
+#[derive(Debug, Default)]
 pub struct ClusterFile {
-    #[command(flatten)]
     pub options: ClusterOptions,
-    /// The configuration of the Patroni that each host is taken over from.
-    #[arg(long, value_parser = values::path)]
-    pub patroni: Option<PathBuf>,
-    /// A stanza in the operator's own configuration of pgBackRest.
-    #[arg(long, conflicts_with = "pgbackrest")]
-    pub pgbackrest_stanza: Option<String>,
-    #[arg(long, value_parser = values::path)]
-    pub pgbackrest_config: Option<PathBuf>,
-    /// The file of the secrets, from the directory of this one.
-    #[arg(long = "secrets")]
-    pub secrets_file: Option<PathBuf>,
-    #[command(flatten)]
     pub secrets: FileSecrets,
-}
-
-/// What the file of the secrets has beside tables.
-#[derive(Debug, clap::Args)]
-struct SecretsFile {
-    #[arg(long, hide_env_values = true)]
-    follow: Option<String>,
-    #[arg(long, value_parser = fsm::pgsettings::access_rules::check_rule)]
-    access_rules: Vec<String>,
-    #[command(flatten)]
-    secrets: FileSecrets,
-}
-
-#[derive(Debug, Default, PartialEq, clap::Args)]
-pub struct FileSecrets {
-    /// From `pgtandem-keeper site-key` at the other site.
-    #[arg(long, hide_env_values = true)]
-    pub site_key: Option<String>,
-    #[arg(long, default_value = "", hide_env_values = true)]
-    pub join_token: String,
-    /// Files of 0.3.0 lack it.
-    #[arg(long, hide_env_values = true)]
-    pub admin_token: Option<String>,
-    #[arg(long, default_value = "", hide_env_values = true)]
-    pub monitor_secrets: String,
 }
 
 pub fn monitor_url(host: &str) -> String {
@@ -173,13 +72,42 @@ impl ClusterOptions {
         self.hosts.iter().map(|it| it.host.as_str()).chain(self.monitor_hosts()).collect()
     }
 
-    pub fn value_of(&self, node: &str, key: &str) -> Option<&str> {
-        let found = self.nodes.iter().rfind(|it| it.node.as_str() == node && it.key == key);
-        found.map(|it| it.value.as_str())
+    /// The host with this address, or that of the node with this name.
+    fn host_named(&self, name: &str) -> Option<&str> {
+        let of_node = self.members().into_iter().find(|(node, _)| node == name);
+        of_node.map(|(_, host)| host).or(self.all_hosts().get(name).copied())
+    }
+
+    pub fn node(&self, name: &str) -> Option<&NodeTable> {
+        self.nodes.iter().find(|(own, _)| own.as_str() == name).map(|(_, table)| table)
+    }
+
+    pub fn setting_of(&self, node: &str, key: NodeKey) -> Option<&str> {
+        self.node(node)?.settings.get(&key).map(String::as_str)
+    }
+
+    pub fn set_node_value(&mut self, given: &NodeValue) {
+        self.nodes.entry(given.node.clone()).or_default().set(&given.key, &given.value);
+    }
+
+    pub fn table(&self, table: OptionTable) -> &HostOptions {
+        match table {
+            OptionTable::Keeper => &self.keeper,
+            OptionTable::Monitor => &self.monitor,
+            OptionTable::Environment => &self.environment,
+        }
+    }
+
+    /// The entries for one host. Its own replace those for all hosts.
+    pub fn table_on(&self, table: OptionTable, host: &str) -> BTreeMap<&str, Vec<String>> {
+        let scopes = self.table(table).iter();
+        let own =
+            scopes.filter(|(scope, _)| *scope == ALL_HOSTS || self.host_named(scope) == Some(host));
+        own.flat_map(|(_, all)| all).map(|(key, values)| (key.as_str(), values.clone())).collect()
     }
 
     pub fn pgdata_of(&self, node: &str) -> PathBuf {
-        let own = self.value_of(node, "pgdata").map(PathBuf::from);
+        let own = self.node(node).and_then(|table| table.pgdata.clone());
         own.or_else(|| self.pgdata.clone()).unwrap_or_else(|| PGDATA.into())
     }
 
@@ -188,11 +116,11 @@ impl ClusterOptions {
     }
 
     pub fn waldir_of(&self, node: &str) -> Option<PathBuf> {
-        self.value_of(node, "waldir").map(PathBuf::from).or_else(|| self.waldir.clone())
+        self.node(node).and_then(|table| table.waldir.clone()).or_else(|| self.waldir.clone())
     }
 
     pub fn bin_dir_of(&self, node: &str) -> Option<PathBuf> {
-        self.value_of(node, "bin-dir").map(PathBuf::from).or_else(|| self.bin_dir.clone())
+        self.node(node).and_then(|table| table.bin_dir.clone()).or_else(|| self.bin_dir.clone())
     }
 
     /// Those of PostgreSQL and of the keeper.
@@ -206,8 +134,8 @@ impl ClusterOptions {
 
     /// Not a part of reading: 0.4.0 accepted such files, and `undo` must still work with them.
     pub fn check_parameter_names(&self) -> Result<(), String> {
-        let of_nodes = self.node_parameters.iter().map(|it| &it.key);
-        let names = self.parameters.iter().map(|it| &it.0).chain(of_nodes);
+        let of_nodes = self.nodes.values().flat_map(|table| table.parameters.keys());
+        let names = self.parameters.keys().chain(of_nodes);
         for name in names.filter(|name| name.contains('.')) {
             fsm::pgsettings::extension_name(name).map_err(|refusal| refusal.text)?;
         }
@@ -217,21 +145,26 @@ impl ClusterOptions {
     fn check(&self) -> Result<(), String> {
         self.check_hosts()?;
         self.group_settings()?;
-        if self.settings.iter().any(|(key, _)| *key == FormationKey::Balancer) {
+        if self.settings.contains_key(&FormationKey::Balancer) {
             return Err("balancer has a line of its own".to_owned());
         }
         if self.adopt && self.pgdata.is_none() {
             return Err("adopt needs pgdata, the directory of the existing data".to_owned());
         }
+        if self.adopt && self.follow.is_some() {
+            return Err("it has adopt and follow: remove one".to_owned());
+        }
+        if self.pgbackrest_stanza.is_some() && !self.pgbackrest.is_empty() {
+            return Err("it has pgbackrest-stanza and [pgbackrest]: remove one".to_owned());
+        }
         if let Some(Err(why)) = self.follow.as_deref().map(str::parse::<OutsidePrimary>) {
             return Err(format!("cannot use follow: {why}"));
         }
         // pgBackRest would use a directory of each host.
-        let is_place = |option: &String| {
-            let key = option.strip_prefix("repo").map(|it| it.trim_start_matches(char::is_numeric));
-            key.is_some_and(|it| {
-                ["-path=", "-host=", "-type="].iter().any(|key| it.starts_with(key))
-            })
+        let is_place = |(key, _): &(String, String)| {
+            let key =
+                key.strip_prefix("repo").map(|rest| rest.trim_start_matches(char::is_numeric));
+            matches!(key, Some("-path" | "-host" | "-type"))
         };
         if !self.pgbackrest.is_empty() && !self.pgbackrest.iter().any(is_place) {
             return Err(
@@ -267,8 +200,7 @@ impl ClusterOptions {
         if has_twice(members.iter().map(|it| &it.0)) {
             return Err("two hosts have the same name: write each as NAME=HOST".to_owned());
         }
-        let mut named =
-            self.nodes.iter().chain(&self.node_parameters).map(|value| value.node.as_str());
+        let mut named = self.nodes.keys().map(shared::ids::NodeName::as_str);
         match named.find(|name| members.iter().all(|it| it.0 != *name)) {
             Some(name) => Err(format!("nodes names {name}, which is none of the hosts")),
             None => Ok(()),
@@ -279,44 +211,60 @@ impl ClusterOptions {
 impl ClusterFile {
     pub fn read(path: &Path) -> Result<Self, CommandFailure> {
         let wrong = |why: &str| unusable(format!("cannot use {}: {why}", path.display()));
-        let mut read = file::read_as(path, Self::parse).map_err(unusable)?;
-        read.secrets_file = read.secrets_file.map(|name| path.with_file_name("").join(name));
-        if let Some(secrets) = read.secrets_file.clone() {
+        let mut entries = file::read_as(path, FileEntries::parse).map_err(unusable)?;
+        let mut read = Self::of_entries(&entries).map_err(|why| wrong(&why))?;
+        if let Some(secrets) =
+            read.options.secrets_file.as_ref().map(|name| path.with_file_name("").join(name))
+        {
             if read.secrets != FileSecrets::default() {
                 return Err(wrong(
                     "it names a file of secrets, and has some itself: move them there",
                 ));
             }
-            file::read_as(&secrets, |text| read.add_secrets(text)).map_err(unusable)?;
+            let both = file::read_as(&secrets, |text| Self::with_secrets(&mut entries, text));
+            read = both.map_err(unusable)?;
+            read.options.secrets_file = Some(secrets);
         }
         if read.secrets.first_tokens().is_none() {
             return Err(wrong(
                 "its secrets are not as `pgtandem setup new` wrote them; copy the file again",
             ));
         }
-        if read.pgbackrest_stanza.is_some() && !read.options.pgbackrest.is_empty() {
-            return Err(wrong("it has pgbackrest-stanza and [pgbackrest]: remove one"));
-        }
         read.options.check().map_err(|why| wrong(&why))?;
         Ok(read)
     }
 
+    #[cfg(test)]
     pub fn parse(text: &str) -> Result<Self, String> {
-        let (mut read, entries): (Self, _) = file::parse_with_tables(text)?;
-        read.options.add_entries(&entries)?;
-        Ok(read)
+        Self::of_entries(&FileEntries::parse(text)?)
     }
 
-    fn add_secrets(&mut self, text: &str) -> Result<(), String> {
-        let (SecretsFile { follow, access_rules, secrets }, entries) =
-            file::parse_with_tables(text)?;
-        if !access_rules.is_empty() && !self.options.access_rules.is_empty() {
-            return Err("both files have access-rules: move all rules into this one".to_owned());
+    fn of_entries(entries: &FileEntries) -> Result<Self, String> {
+        let read = Self { options: entries.document()?, secrets: entries.document()? };
+        entries.check_hosts(&read.options).map(|()| read)
+    }
+
+    fn with_secrets(entries: &mut FileEntries, text: &str) -> Result<Self, String> {
+        for entry in FileEntries::parse(text)?.0 {
+            let is_filled =
+                |own: &file::TableEntry| own.path == entry.path && !own.values.is_empty();
+            match entry.path.as_slice() {
+                [key]
+                    if key == "access-rules"
+                        && is_filled(&entry)
+                        && entries.0.iter().any(is_filled) =>
+                {
+                    return Err(
+                        "both files have access-rules: move all rules into this one".to_owned()
+                    );
+                }
+                [key] if key != "pgbackrest" && !OF_SECRETS.contains(&key.as_str()) => {
+                    return Err(format!("{}: this key belongs into the other file", entry.place));
+                }
+                _ => entries.0.push(entry),
+            }
         }
-        self.options.access_rules.extend(access_rules);
-        self.secrets = secrets;
-        self.options.follow = follow.or(self.options.follow.take());
-        self.options.add_entries(&entries)
+        Self::of_entries(entries)
     }
 }
 

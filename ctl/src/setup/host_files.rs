@@ -2,12 +2,16 @@
 //!
 //! What must hold: the lasting lines depend on nothing else, and each release recognises those of the earlier ones.
 
-use super::cluster_file::{ClusterFile, ClusterOptions, OptionTable, PGDATA, monitor_url};
+use super::cluster_file::{
+    ClusterFile, ClusterOptions, NodeTable, OptionTable, PGDATA, monitor_url,
+};
+use super::host_service::HostService;
+pub use super::host_service::{KEEPER, MONITOR};
 use crate::commands::haproxy;
 use crate::text::host_port;
 use postgres::datadir::DataDir;
 use postgres::layout;
-use shared::settings::FormationKey;
+use shared::settings::{FormationKey, NodeKey};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -21,9 +25,6 @@ pub const PGBACKREST: &str = "etc/pgtandem/pgbackrest.conf";
 pub const PGBACKREST_DEFAULTS: [&str; 2] =
     ["etc/pgbackrest/pgbackrest.conf", "etc/pgbackrest.conf"];
 pub const MONITOR_DIR: &str = "/var/lib/pgtandem-monitor";
-pub const KEEPER: &str = "pgtandem-keeper";
-pub const MONITOR: &str = "pgtandem-monitor";
-pub const HAPROXY: &str = "haproxy";
 /// The file with the variables of a program, and the addition to its unit. All users can read a unit.
 pub const KEEPER_ENVIRONMENT: [&str; 2] = [
     "etc/pgtandem/keeper.variables",
@@ -54,6 +55,11 @@ impl HostFile {
     fn new(path: &'static str, program: &'static str, lasting: String) -> Self {
         let (first_start, packaged) = (String::new(), String::new());
         Self { path, lasting, first_start, reader: None, program, packaged }
+    }
+
+    /// `None` for a file of pgBackRest.
+    pub fn service(&self) -> Option<HostService> {
+        HostService::ALL.into_iter().find(|service| service.name() == self.program)
     }
 
     /// Whether this content is that of a program that was never configured.
@@ -130,7 +136,10 @@ pub fn value_in(content: &str, key: &str) -> Option<String> {
 /// The stanza of pgBackRest that the keepers use, and its configuration.
 pub fn stanza(cluster: &ClusterFile) -> (Option<&str>, Option<PathBuf>) {
     if cluster.options.pgbackrest.is_empty() {
-        return (cluster.pgbackrest_stanza.as_deref(), cluster.pgbackrest_config.clone());
+        return (
+            cluster.options.pgbackrest_stanza.as_deref(),
+            cluster.options.pgbackrest_config.clone(),
+        );
     }
     (Some("main"), Some(format!("/{PGBACKREST}").into()))
 }
@@ -190,7 +199,7 @@ fn pgbackrest(options: &ClusterOptions, node: &str) -> Vec<HostFile> {
     if options.pgbackrest.is_empty() {
         return Vec::new();
     }
-    let lines = options.pgbackrest.join("\n");
+    let lines = pgbackrest_lines(&options.pgbackrest);
     let fast = if lines.contains("start-fast") { "" } else { "start-fast=y\n" };
     let global = format!("[global]\n{fast}{lines}\n");
     let (pgdata, port) = (options.pgdata_of(node), options.ports().0);
@@ -201,6 +210,10 @@ fn pgbackrest(options: &ClusterOptions, node: &str) -> Vec<HostFile> {
         ..HostFile::new(path, "pgbackrest", text)
     };
     vec![file(PGBACKREST, global), file(PGBACKREST_DEFAULTS[0], stanza)]
+}
+
+pub fn pgbackrest_lines(options: &[(String, String)]) -> String {
+    options.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join("\n")
 }
 
 fn monitor(cluster: &ClusterFile, host: &str, node: Option<&str>) -> HostFile {
@@ -228,11 +241,10 @@ fn monitor(cluster: &ClusterFile, host: &str, node: Option<&str>) -> HostFile {
         options.implied_settings().into_iter().partition(|it| it.0 == FormationKey::BackupVerify);
     lines.extend(implied.iter().map(setting));
     lines.push(line("tls-name", options.balancer.as_ref().map(|it| &it.host)));
-    lines.push(line("zone", node.and_then(|node| options.value_of(node, "zone"))));
+    lines.push(line("zone", node.and_then(|node| options.setting_of(node, NodeKey::Zone))));
     lines
         .push(line("site-key", cluster.secrets.site_key.is_some().then(|| format!("/{SITE_KEY}"))));
-    let given: BTreeMap<_, _> = options.settings.iter().cloned().collect();
-    let given = given.into_iter().filter(|(_, value)| value != "default");
+    let given = options.settings.clone().into_iter().filter(|(_, value)| value != "default");
     let mut first = BTreeMap::from([(FormationKey::FirstNodes, options.hosts.len().to_string())]);
     first.extend(verify.into_iter().chain(given));
     let first_start = first.into_iter().map(|given| setting(&given)).collect();
@@ -247,7 +259,7 @@ fn keeper(cluster: &ClusterFile, host: &str, node: &str) -> HostFile {
     let options = &cluster.options;
     let everywhere = if host.contains(':') { "::" } else { "0.0.0.0" };
     let (stanza, config) = stanza(cluster);
-    let of_node = |key| line(key, options.value_of(node, key));
+    let of_node = options.node(node).map_or_default(NodeTable::of_keeper);
     let lines = [
         line("pgdata", Some(options.pgdata_of(node))),
         line("monitor", Some(peers(options))),
@@ -261,12 +273,13 @@ fn keeper(cluster: &ClusterFile, host: &str, node: &str) -> HostFile {
         line("port", options.port),
         line("rest-listen", options.rest_port.map(|port| host_port(everywhere, port))),
         line("superuser", options.superuser.as_ref()),
-        of_node("serve-reads"),
+        line("serve-reads", of_node.get("serve-reads")),
         line("follow", options.follow.as_ref()),
         line("virtual-ip", options.virtual_ip.map(|ip| ip.to_string())),
     ];
-    let mut first_start =
-        ["candidate-priority", "replication-quorum", "zone"].map(of_node).concat();
+    let mut first_start = [NodeKey::CandidatePriority, NodeKey::ReplicationQuorum, NodeKey::Zone]
+        .map(|key| line(key.as_str(), options.setting_of(node, key)))
+        .concat();
     // Otherwise a new node takes the port of the last start by hand, where HAProxy and pgBackRest do not connect.
     if unnamed_port(options, node).is_none() {
         first_start += &line("port", Some(options.ports().0));
@@ -291,7 +304,7 @@ fn keeper(cluster: &ClusterFile, host: &str, node: &str) -> HostFile {
     }
     let packaged = line("pgdata", Some(PGDATA));
     let mut own = options.table_on(OptionTable::Keeper, host);
-    own.retain(|key, _| options.value_of(node, key).is_none());
+    own.retain(|key, _| !of_node.contains_key(key));
     HostFile { first_start, packaged, ..options_file(KEEPER_FILE, KEEPER, &lines, &own) }
 }
 
@@ -300,7 +313,7 @@ pub fn unnamed_port(options: &ClusterOptions, node: &str) -> Option<u16> {
     if !options.adopt || options.port.is_some() {
         return None;
     }
-    let found = layout::setting(&DataDir::new(options.pgdata_of(node)), "port")?.parse().ok()?;
+    let found = layout::port(&DataDir::new(options.pgdata_of(node)))?;
     (found != options.ports().0).then_some(found)
 }
 

@@ -33,10 +33,11 @@ pub fn remove(file: &ClusterFile, node: &str) -> Result<(), CommandFailure> {
             &dir,
             name,
             |line| {
-                let is_former = OF_REPLICATION
-                    .iter()
-                    .any(|it| line.trim_ascii_start().starts_with(it.as_bytes()));
-                let has = |text: &&str| String::from_utf8_lossy(line).contains(text);
+                let text = String::from_utf8_lossy(line);
+                let name = postgres::config::setting(&text)
+                    .map_or_default(|(name, _)| name.to_lowercase());
+                let is_former = OF_REPLICATION.iter().any(|start| name.starts_with(start));
+                let has = |part: &&str| text.contains(part);
                 !is_former
                     && !OF_AUTO_FAILOVER.iter().any(has)
                     && !HEADERS.iter().any(|it| line.trim_ascii() == it.as_bytes())
@@ -45,7 +46,7 @@ pub fn remove(file: &ClusterFile, node: &str) -> Result<(), CommandFailure> {
         )?;
     }
     // Before 16 a standby cannot decode, so these are Patroni's copies, which nothing advances any more.
-    let has_copies = file.patroni.is_some() && dir.is_standby() && dir.major() < Some(16);
+    let has_copies = file.options.patroni.is_some() && dir.is_standby() && dir.major() < Some(16);
     drop_slots(options, node, &format!("slot_type = 'logical' AND {has_copies}"))
 }
 

@@ -7,21 +7,23 @@ mod findings;
 mod keys;
 mod neighbours;
 mod process;
+mod store_clients;
+mod survey;
 mod translation;
 mod unit;
 
 pub use callback::CallbackOptions;
 pub use config::{local_config, variables};
-pub use findings::check_host;
+pub use findings::TakeoverSummary;
 pub use neighbours::unit_of_address;
-pub use translation::{TakeoverSummary, describe};
+pub use survey::check_host;
+pub use translation::describe;
 
+use super::plan::patroni_member::PatroniMember;
 use super::{output_of, unusable};
 use crate::failure::CommandFailure;
 use config::yaml;
-use serde::Deserialize;
-use serde_json::{Map, Value};
-use shared::host::HostAndPort;
+use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -30,42 +32,6 @@ use std::time::{Duration, Instant};
 const DEFAULT_CYCLE_S: u64 = 10;
 /// `patronictl` waits for its store without a limit.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
-
-/// A row of `patronictl list`.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct PatroniMember {
-    pub member: String,
-    /// With a port, unless all have the default.
-    host: String,
-    role: String,
-    state: String,
-    #[serde(default)]
-    tags: Map<String, Value>,
-}
-
-impl PatroniMember {
-    pub fn is_leader(&self) -> bool {
-        self.role == "Leader"
-    }
-
-    pub fn is_running(&self) -> bool {
-        ["running", "streaming"].contains(&self.state.as_str())
-    }
-
-    pub fn is_synchronous(&self) -> bool {
-        ["Sync Standby", "Quorum Standby"].contains(&self.role.as_str())
-    }
-
-    pub fn address(&self) -> (&str, Option<u16>) {
-        HostAndPort::split(&self.host).map_or((&self.host, None), |parts| (parts.host, parts.port))
-    }
-
-    /// Its name as that of a node.
-    fn node(&self) -> String {
-        node_name(&self.member)
-    }
-}
 
 pub fn patronictl(config: &Path, arguments: &[&str]) -> Result<String, CommandFailure> {
     let limit = if arguments.contains(&"--wait") { ANSWER_LIMIT * 10 } else { ANSWER_LIMIT };
@@ -107,8 +73,4 @@ pub fn set(config: &Path, assignment: &str) -> Result<(), CommandFailure> {
     let edit = || patronictl(config, &["edit-config", "--force", "--quiet", "--set", assignment]);
     // It fails if another host changes something at the same moment.
     edit().or_else(|_| edit()).or_else(|_| edit()).map(drop)
-}
-
-fn node_name(member: &str) -> String {
-    member.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "-")
 }

@@ -4,14 +4,19 @@
 
 pub mod apply;
 pub mod facts;
+pub mod files;
 mod guards;
 mod members;
+pub mod node;
+pub mod patroni_member;
 pub mod takeover;
 #[cfg(test)]
 mod tests;
+mod trial;
 pub mod undo;
 
 use crate::failure::CommandFailure;
+use facts::HostService;
 use shared::ids::NodeName;
 use std::fmt;
 use std::time::Duration;
@@ -42,7 +47,7 @@ pub enum Awaited {
     Monitors,
     Monitor(String),
     Turn(String),
-    Start(&'static str),
+    Start(HostService),
     Keeper(String),
     Node(NodeName, NodeProgress),
     Parameters(NodeName),

@@ -1,14 +1,13 @@
 //! The checks of a host before anything is changed.
 
 use super::cluster_file::{ClusterFile, ClusterOptions, OptionTable};
-use super::host_files::{HostFile, KEEPER};
+use super::host_files::{HostFile, KEEPER, pgbackrest_lines};
 use super::{output_of, refused, unusable};
 use crate::failure::CommandFailure;
-use postgres::config::quote;
 use postgres::datadir::DataDir;
 use postgres::outside::{OutsideAnswer, OutsidePrimary};
 use postgres::owner::SystemUser;
-use postgres::programs::{PostgresProgram, ProgramDirectory};
+use postgres::programs::ProgramDirectory;
 use shared::host::HostAndPort;
 use std::fs;
 use std::io::Write as _;
@@ -26,10 +25,13 @@ const MISSING_STANZA: u8 = 1;
 
 /// What `pgtandem-keeper check` prints.
 #[derive(Debug, serde::Deserialize)]
-struct KeeperFindings {
+pub struct KeeperFindings {
     hindrances: Vec<String>,
     managers: Vec<String>,
-    needs_restart: bool,
+    /// The running server has to be restarted once.
+    pub needs_restart: bool,
+    /// What the keeper will change in its parameters, variables and files.
+    pub differences: Vec<String>,
 }
 
 pub fn check_programs(files: &[HostFile]) -> Result<(), CommandFailure> {
@@ -74,11 +76,11 @@ pub fn check_options(files: &[HostFile], path: &str) -> Result<(), String> {
 }
 
 /// pgBackRest only warns of a misspelt option. Nothing is checked on a machine without it.
-pub fn check_pgbackrest(options: &[String]) -> Result<(), String> {
+pub fn check_pgbackrest(options: &[(String, String)]) -> Result<(), String> {
     if options.is_empty() {
         return Ok(());
     }
-    let file = draft(&format!("[global]\n{}\n", options.join("\n")))?;
+    let file = draft(&format!("[global]\n{}\n", pgbackrest_lines(options)))?;
     let mut help = Command::new("pgbackrest");
     let Ok(output) = help.arg("--config").arg(file.path()).args(["help", "backup"]).output() else {
         return Ok(());
@@ -95,13 +97,15 @@ pub fn check_pgbackrest(options: &[String]) -> Result<(), String> {
 /// The keeper would create a stanza that it does not find, and archive beside the backups of an adopted cluster.
 pub fn check_stanza(file: &ClusterFile, node: &str, host: &str) -> Result<(), CommandFailure> {
     let is_own = file.options.adopt && file.options.pgbackrest.is_empty();
-    let (true, Some(stanza)) = (is_own, &file.pgbackrest_stanza) else { return Ok(()) };
+    let (true, Some(stanza)) = (is_own, &file.options.pgbackrest_stanza) else { return Ok(()) };
     let owner = SystemUser::for_data_dir(&file.options.pgdata_of(node))
         .map_err(|it| unusable(it.to_string()))?;
     let mut info = owner.command("pgbackrest");
     let variables = file.options.table_on(OptionTable::Environment, host);
     info.envs(variables.iter().filter_map(|(name, values)| Some((name, values.last()?))));
-    info.args(file.pgbackrest_config.iter().map(|path| format!("--config={}", path.display())));
+    info.args(
+        file.options.pgbackrest_config.iter().map(|path| format!("--config={}", path.display())),
+    );
     info.args([&format!("--stanza={stanza}"), "--output=json", "info"]);
     let printed = output_of(info.as_std_mut()).map_err(|why| {
         unusable(format!("nothing was changed, since `pgbackrest info` failed: {why}"))
@@ -115,13 +119,12 @@ pub fn check_stanza(file: &ClusterFile, node: &str, host: &str) -> Result<(), Co
     )))
 }
 
-/// The data that a new node finds. `replaced` are the names of a manager that is taken over. Returns whether the server has
-/// to be restarted once.
+/// The data that a new node finds. `replaced` are the names of a manager that is taken over.
 pub fn check_data(
     options: &ClusterOptions,
     node: &str,
     replaced: &[&str],
-) -> Result<bool, CommandFailure> {
+) -> Result<KeeperFindings, CommandFailure> {
     let mut check = Command::new(KEEPER);
     check.args(["check", "--json", "--pgdata"]).arg(options.pgdata_of(node));
     if let Some(dir) = options.bin_dir_of(node) {
@@ -139,12 +142,12 @@ pub fn check_data(
     };
     match found.hindrances.iter().find(|it| !is_taken_over(it)) {
         Some(why) => Err(refused("cannot_adopt", format!("nothing was changed: {why}"))),
-        None => Ok(found.needs_restart),
+        None => Ok(found),
     }
 }
 
 /// A node that has no data, and will create or clone them.
-pub fn check_empty_node(cluster: &ClusterFile, node: &str) -> Result<(), CommandFailure> {
+pub fn check_empty_node(cluster: &ClusterFile) -> Result<(), CommandFailure> {
     let options = &cluster.options;
     let port = options.ports().0;
     if TcpListener::bind(("0.0.0.0", port)).is_err() {
@@ -153,11 +156,7 @@ pub fn check_empty_node(cluster: &ClusterFile, node: &str) -> Result<(), Command
         );
         return Err(refused("port_in_use", message));
     }
-    if let Some(locale) = &options.locale {
-        check_locale(locale)?;
-    }
-    check_parameters(options, node)
-        .map_err(|why| unusable(format!("PostgreSQL rejects the parameters: {why}")))
+    options.locale.as_deref().map_or(Ok(()), check_locale)
 }
 
 /// A node that cannot log in at the outside primary would hold up the copies of the others.
@@ -222,28 +221,7 @@ fn check_locale(locale: &str) -> Result<(), CommandFailure> {
     }
 }
 
-/// A server with an invalid one would never start.
-fn check_parameters(options: &ClusterOptions, node: &str) -> Result<(), String> {
-    let (dir, bin_dir) = (DataDir::new(options.pgdata_of(node)), options.bin_dir_of(node));
-    let Ok(programs) = ProgramDirectory::find_for(&dir, bin_dir.as_deref()) else { return Ok(()) };
-    let lines =
-        options.parameters.iter().map(|(name, value)| format!("{name} = {}\n", quote(value)));
-    let file = draft(&lines.collect::<Vec<_>>().concat())?;
-    let mut server = Command::new(programs.path(PostgresProgram::Postgres));
-    server
-        .args(["-C", "port", "-D", "/", "-c"])
-        .arg(format!("config_file={}", file.path().display()));
-    let output = server.env("LC_ALL", "C").output().map_err(|error| error.to_string())?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let first = said.lines().next().unwrap_or_default();
-    let why = first.split_once(":  ").map_or(first, |it| it.1);
-    Err(why.split(" in file ").next().unwrap_or(why).to_owned())
-}
-
-fn draft(text: &str) -> Result<NamedTempFile, String> {
+pub fn draft(text: &str) -> Result<NamedTempFile, String> {
     let file = NamedTempFile::new().and_then(|mut it| it.write_all(text.as_bytes()).map(|()| it));
     file.map_err(|error| format!("cannot write a temporary file: {error}"))
 }

@@ -5,9 +5,12 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::output;
 use crate::progress::PAUSE;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+
+/// The least time between two causes of one wait, whose figures may change in each round.
+const BETWEEN_CAUSES: Duration = Duration::from_secs(10);
 
 /// A command that works in rounds.
 pub trait SetupTask {
@@ -26,7 +29,8 @@ pub trait SetupTask {
 #[derive(Default)]
 struct WaitHistory {
     began: BTreeMap<Awaited, Instant>,
-    shown: BTreeSet<(Awaited, String)>,
+    /// The cause that was last shown for each subject, and when.
+    shown: BTreeMap<Awaited, (String, Instant)>,
 }
 
 /// Returns the notes of the last agenda.
@@ -103,7 +107,11 @@ impl WaitHistory {
                 );
                 return Err(CommandFailure::new(CommandExit::TimedOut, "timeout", message));
             }
-            if self.shown.insert((awaited.subject(), cause.replace(char::is_numeric, ""))) {
+            let is_news = |(last, at): &(String, Instant)| {
+                last != cause && (last.is_empty() || at.elapsed() >= BETWEEN_CAUSES)
+            };
+            if self.shown.get(&awaited.subject()).is_none_or(is_news) {
+                self.shown.insert(awaited.subject(), (cause.to_owned(), Instant::now()));
                 output::note(&format!("waiting for {text}"));
             }
         }

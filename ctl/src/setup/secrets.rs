@@ -27,7 +27,7 @@ impl SecretsOptions {
         check_identity(Path::new("/"), &file).await?;
         let cluster = LiveCluster::new(&file)?;
         let (client, _) = cluster.connect().await?;
-        let path = file.secrets_file.as_ref().unwrap_or(&self.file);
+        let path = file.options.secrets_file.as_ref().unwrap_or(&self.file);
         let listed = client.tokens(&cluster.formation).await?;
         let name = path.display().to_string();
         let mut document: DocumentMut = content(path)?.parse().map_err(|error: TomlError| {

@@ -3,6 +3,7 @@
 use super::applied::AppliedRecord;
 use super::cluster_file::ClusterFile;
 use super::host_files::KEEPER;
+use super::host_service::HostService;
 use super::patroni;
 use super::plan::takeover::NOT_LEADER;
 use super::{refused, services};
@@ -38,7 +39,7 @@ pub fn replace_unit(
     record: &mut AppliedRecord,
     end: impl FnOnce(),
 ) -> Result<(), CommandFailure> {
-    record.write_start_of(KEEPER)?;
+    record.write_start_of(HostService::Keeper)?;
     services::exclude_beside(unit, KEEPER)?;
     services::stop_alone(unit, "SIGKILL", || {
         end();
@@ -52,7 +53,7 @@ pub fn end_companions(
     file: &ClusterFile,
     record: &mut AppliedRecord,
 ) -> Result<(), CommandFailure> {
-    record.patroni_variables = file.patroni.as_deref().map_or_default(patroni::variables);
+    record.patroni_variables = file.options.patroni.as_deref().map_or_default(patroni::variables);
     let found = file.options.virtual_ip.and_then(patroni::unit_of_address);
     record.address_unit = found.or(record.address_unit.take());
     record.write(Path::new("/"))?;
@@ -84,7 +85,7 @@ pub fn check_stopped(
     host: &str,
     has_primary: bool,
 ) -> Result<(), CommandFailure> {
-    let Some(config) = &file.patroni else { return Ok(()) };
+    let Some(config) = &file.options.patroni else { return Ok(()) };
     let port = file.options.ports().1;
     let why = if TcpListener::bind(("0.0.0.0", port)).is_err() {
         format!(

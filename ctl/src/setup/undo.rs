@@ -8,7 +8,8 @@ mod task;
 use super::applied::AppliedRecord;
 use super::cluster::LiveCluster;
 use super::cluster_file::ClusterFile;
-use super::host_files::{self, KEEPER};
+use super::host_files;
+use super::host_service::HostService;
 use super::{patroni, refused, rounds, secrets, services, takeover, unusable};
 use crate::config::state_dir;
 use crate::failure::CommandFailure;
@@ -39,7 +40,8 @@ impl UndoOptions {
             (ClusterFile::read(&self.file)?, AppliedRecord::read(Path::new("/"))?);
         secrets::check_identity(Path::new("/"), &file).await?;
         let Some(node) = file.options.node_on(&record.host) else {
-            let had_node = record.services.contains(KEEPER) || record.patroni_unit.is_some();
+            let had_node =
+                record.services.contains(&HostService::Keeper) || record.patroni_unit.is_some();
             if !had_node && file.options.monitor_hosts().contains(&record.host.as_str()) {
                 return Ok(vec![format!(
                     "this host has only a monitor, so nothing was changed; {LAST_STEP}"
@@ -50,13 +52,13 @@ impl UndoOptions {
             ));
         };
         let dir = DataDir::new(file.options.pgdata_of(&node));
-        if !record.services.contains(KEEPER) && !state_dir(dir.path()).exists() {
+        if !record.services.contains(&HostService::Keeper) && !state_dir(dir.path()).exists() {
             takeover::restart_companions(&file, &record)?;
             return Ok(vec![format!(
                 "{node} has no keeper yet, so nothing was changed; {LAST_STEP}"
             )]);
         }
-        if let (Some(config), None) = (&file.patroni, &record.patroni_unit) {
+        if let (Some(config), None) = (&file.options.patroni, &record.patroni_unit) {
             record.patroni_unit = Some(patroni_of_added_host(config, &dir)?);
         }
         let mut task = UndoTask::new(self, LiveCluster::new(&file)?, &node, &dir, &mut record);

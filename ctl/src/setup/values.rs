@@ -10,6 +10,9 @@ use std::path::PathBuf;
 /// The keys of `nodes` that are options of the keeper. All others are settings of the node.
 const OF_KEEPER: [&str; 4] = ["pgdata", "waldir", "bin-dir", "serve-reads"];
 
+const PGBACKREST_FORM: &str = "write one option like repo1-path=/mnt/backups";
+const NODE_FORM: &str = "write one value like node3.candidate-priority=0";
+
 /// `HOST` or `NAME=HOST`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedHost {
@@ -56,16 +59,19 @@ pub fn listed_host(text: &str) -> Result<ListedHost, String> {
     Ok(ListedHost { name: name.map(node_name).transpose()?, host: host(address)? })
 }
 
-pub fn pgbackrest_option(text: &str) -> Result<String, &'static str> {
-    match text.split_once('=') {
-        Some((key, value)) if key.trim().ends_with("-path") && !value.trim().starts_with('/') => {
-            Err("a path must begin with /")
-        }
-        Some((key, value)) if !text.contains(char::is_control) => {
-            Ok(format!("{}={}", key.trim().trim_start_matches('-'), value.trim()))
-        }
-        Some(_) | None => Err("write one option like repo1-path=/mnt/backups"),
+pub fn pgbackrest_option(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or(PGBACKREST_FORM)?;
+    checked_pgbackrest_option(key, value)
+}
+
+pub fn checked_pgbackrest_option(key: &str, value: &str) -> Result<(String, String), &'static str> {
+    if key.trim().ends_with("-path") && !value.trim().starts_with('/') {
+        return Err("a path must begin with /");
     }
+    if [key, value].concat().contains(char::is_control) {
+        return Err(PGBACKREST_FORM);
+    }
+    Ok((key.trim().trim_start_matches('-').to_owned(), value.trim().to_owned()))
 }
 
 pub fn path(text: &str) -> Result<PathBuf, &'static str> {
@@ -77,6 +83,10 @@ pub fn path(text: &str) -> Result<PathBuf, &'static str> {
 
 pub fn setting(text: &str) -> Result<(FormationKey, String), String> {
     let (key, value) = text.split_once('=').ok_or("write one setting like node-timeout=5s")?;
+    checked_setting(key, value)
+}
+
+pub fn checked_setting(key: &str, value: &str) -> Result<(FormationKey, String), String> {
     let key = key.trim().replace('_', "-").parse().map_err(|error| format!("{error}"))?;
     set_setting(&mut GroupSettings::default(), key, value.trim()).map_err(|error| error.message)?;
     Ok((key, value.trim().to_owned()))
@@ -84,25 +94,29 @@ pub fn setting(text: &str) -> Result<(FormationKey, String), String> {
 
 pub fn parameter(text: &str) -> Result<(String, String), String> {
     let (name, value) = postgres::config::assignment(text)?;
-    match fsm::pgsettings::managed::why_refused(&name) {
-        Some(why) => Err(format!("{name} cannot be set: {why}")),
-        None => Ok((name, value)),
-    }
+    Ok((parameter_name(&name)?, value))
 }
 
-/// The text from which [`parameter`] reads this value. Spaces at its ends need quotes.
-pub fn parameter_text(name: &str, value: &str) -> String {
-    let plain = format!("{name}={value}");
-    match postgres::config::assignment(&plain) {
-        Ok((_, read)) if read != value => format!("{name}={}", postgres::config::quote(value)),
-        Ok(_) | Err(_) => plain,
+/// The name in lower case, if the file may set it.
+pub fn parameter_name(name: &str) -> Result<String, String> {
+    let name = name.trim().to_ascii_lowercase();
+    if name.is_empty() || name.contains(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c)) {
+        return Err("the name of a parameter has letters, digits, _ and a dot".to_owned());
+    }
+    match fsm::pgsettings::managed::why_refused(&name) {
+        Some(why) => Err(format!("{name} cannot be set: {why}")),
+        None => Ok(name),
     }
 }
 
 pub fn node_value(text: &str) -> Result<NodeValue, String> {
-    const FORM: &str = "write one value like node3.candidate-priority=0";
-    let (place, value) = text.split_once('=').ok_or(FORM)?;
-    let (node, key) = place.rsplit_once('.').ok_or(FORM)?;
+    let (place, value) = text.split_once('=').ok_or(NODE_FORM)?;
+    checked_node_value(place, value)
+}
+
+/// `place` is `NODE.KEY`.
+pub fn checked_node_value(place: &str, value: &str) -> Result<NodeValue, String> {
+    let (node, key) = place.rsplit_once('.').ok_or(NODE_FORM)?;
     let (key, value) = (key.trim().replace('_', "-"), value.trim());
     match key.parse() {
         Ok(setting) if default_of(setting).is_some() => {

@@ -26,9 +26,7 @@ const ALL: &str = "*";
 /// The port that was last announced, or else the port of a cluster that is about to be adopted.
 pub(crate) fn present_port(pgdata: &Path, state_dir: &Path) -> Option<u16> {
     let announced = state::load(state_dir).ok().and_then(|state| state.announced);
-    announced
-        .map(|announced| announced.port)
-        .or_else(|| layout::setting(&DataDir::new(pgdata), "port")?.parse().ok())
+    announced.map(|announced| announced.port).or_else(|| layout::port(&DataDir::new(pgdata)))
 }
 
 /// The value of `listen_addresses` if the cluster's own configuration listens on all addresses: clients may use any

@@ -31,7 +31,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// Settings whose PostgreSQL defaults are slow or unsafe in a cluster of pgtandem.
-const FIXED: &[(&str, &str)] = &[
+pub const FIXED: &[(&str, &str)] = &[
     // Standbys must accept queries, which also return the end of their log.
     ("hot_standby", "on"),
     // pg_rewind needs hint-bit changes in the log, unless the cluster has checksums.

@@ -3,7 +3,7 @@
 mod processes;
 mod promotion;
 
-use super::{ServerConfiguration, hold};
+use super::{ServerConfiguration, adopted, hold};
 use crate::clock;
 use crate::disk::disk;
 use crate::member::LocalMember;
@@ -51,6 +51,14 @@ impl ServerConfiguration {
                     local.notices().set_failed(CHECK, failed);
                 }
                 Err(error) => tracing::debug!("cannot check the configuration: {error}"),
+            }
+            if let Some(rules) = self.hba.as_ref().map(Vec::len)
+                && (!*self.is_compared || local.notices().warning(adopted::WARNING).is_some())
+            {
+                let compared = adopted::compare(local, server, rules).await;
+                *self.is_compared = compared
+                    .inspect_err(|error| tracing::debug!("cannot compare the server: {error}"))
+                    .is_ok();
             }
         }
     }

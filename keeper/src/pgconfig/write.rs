@@ -141,6 +141,10 @@ async fn bring_in(local: &LocalMember, server: &mut LocalServer) -> Result<(), S
     }
     let layout = disk(|| ConfigLayout::of(dir))?;
     layout.check(server.instance()).await?;
+    let pid = server.running().map(|postmaster| postmaster.pid());
+    if pid.is_some() || !layout.is_complete() {
+        disk(|| super::adopted::begin(server.instance(), &layout, pid))?;
+    }
     // A running server reads these files only at its next start. If they cannot be written, it continues
     // unchanged.
     disk(|| layout.bring_in(dir, owner))?;

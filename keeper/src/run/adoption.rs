@@ -1,6 +1,8 @@
 //! Checks a cluster that existed before its keeper: what it is, what pgtandem will change, and what prevents the
 //! adoption. Nothing is changed here; the changes are in `lifecycle/create.rs`.
 
+mod differences;
+
 use crate::disk::disk;
 use crate::failure::KeeperFailure;
 use crate::options::config::KeeperConfig;
@@ -11,6 +13,7 @@ use postgres::datadir::DirectoryContents;
 use postgres::instance::ServerInstance;
 use postgres::layout::{self, ConfigLayout};
 use postgres::postmaster::Postmaster;
+use postgres::profile::{self, ServerProfile};
 use postgres::sync_names::required_by;
 use postgres::{storage, unit};
 use serde::Serialize;
@@ -32,6 +35,8 @@ pub(crate) struct AdoptionFindings {
     /// The `postgresql.conf` that is in effect.
     configuration: Option<PathBuf>,
     changes: Vec<String>,
+    /// Those of the changes that concern parameters, variables and the files that are read.
+    differences: Vec<String>,
     hindrances: Vec<String>,
     /// Those of the hindrances that are other managers.
     managers: Vec<String>,
@@ -74,7 +79,8 @@ impl AdoptionFindings {
         }
         found.observe_programs(instance);
         found.observe_server(config, instance).await;
-        found.observe_files(instance);
+        found.observe_files(config, instance).await;
+        found.changes.extend(found.differences.clone());
         let managers = disk(|| postgres::managers::of(&instance.data_dir));
         found.managers = managers.iter().map(ToString::to_string).collect();
         found.hindrances.extend(found.managers.clone());
@@ -177,7 +183,7 @@ impl AdoptionFindings {
         }
     }
 
-    fn observe_files(&mut self, instance: &ServerInstance) {
+    async fn observe_files(&mut self, config: &KeeperConfig, instance: &ServerInstance) {
         let layout = match disk(|| ConfigLayout::of(&instance.data_dir)) {
             Ok(layout) => layout,
             Err(error) => return self.hindrances.push(program::causes::in_full(&error)),
@@ -203,6 +209,17 @@ impl AdoptionFindings {
         self.change("add a managed block at the top of pg_hba.conf");
         if let Some(unit) = &self.unit {
             self.changes.push(format!("disable {unit}: the keeper starts the server"));
+        }
+        if !layout.elsewhere.is_empty() {
+            let paths: Vec<_> =
+                layout.elsewhere.iter().map(|path| path.to_string_lossy()).collect();
+            self.differences.push(format!(
+                "use copies in the data directory in place of {}: edit those from now on",
+                paths.join(", ")
+            ));
+        }
+        if self.hindrances.is_empty() {
+            self.rehearse(instance, &layout, ask_server(config, instance).await.as_ref()).await;
         }
         self.configuration = Some(layout.config);
     }
@@ -236,4 +253,11 @@ impl AdoptionFindings {
         text += &list("to fix first; nothing is changed until then:", &self.hindrances);
         text
     }
+}
+
+/// `None` if the server is stopped, or is a standby that admits no superuser.
+async fn ask_server(config: &KeeperConfig, instance: &ServerInstance) -> Option<ServerProfile> {
+    let server = Postmaster::adopt(instance).await.ok()??;
+    let answer = superuser::run(server.instance(), &config.superuser, "template1", profile::QUERY);
+    ServerProfile::parse(&answer.await.ok()?)
 }

@@ -3,7 +3,7 @@
 
 use super::own::PLACES;
 use super::{LayoutError, OF_KEEPER};
-use crate::config::{FILE, quote};
+use crate::config::{self, FILE, quote};
 use crate::datadir::DataDir;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -11,7 +11,9 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// The same limit as in PostgreSQL (`CONF_FILE_MAX_DEPTH`).
-const DEPTH: usize = 10;
+pub(super) const DEPTH: usize = 10;
+
+const INCLUDES: [&str; 3] = ["include", "include_if_exists", "include_dir"];
 
 /// The combined configuration.
 #[derive(Debug, Default)]
@@ -62,10 +64,9 @@ impl EffectiveConfig {
         Ok(conf)
     }
 
-    /// Whether a copy of this directory contains the complete configuration and refers to no other place.
-    pub(super) fn is_all_in(&self, dir: &Path) -> bool {
-        let is_in = |path: &PathBuf| fs::canonicalize(path).is_ok_and(|path| path.starts_with(dir));
-        self.taken_out.is_empty() && !self.has_more && self.files.iter().all(is_in)
+    /// Whether its files have all settings, and only those that may stay.
+    pub(super) fn is_as_written(&self) -> bool {
+        self.taken_out.is_empty() && !self.has_more
     }
 
     /// The value of a setting; the last line counts.
@@ -99,7 +100,7 @@ impl EffectiveConfig {
     fn append_lines(&mut self, text: &[u8], path: &Path, depth: usize) -> Result<(), LayoutError> {
         for line in text.split_inclusive(|byte| *byte == b'\n') {
             match setting(&String::from_utf8_lossy(line)) {
-                Some((name, value)) if name.starts_with("include") => {
+                Some((name, value)) if INCLUDES.contains(&name.as_str()) => {
                     let target = path.parent().unwrap_or(Path::new("/")).join(value);
                     self.include(&name, &target, depth + 1)?;
                 }
@@ -159,8 +160,8 @@ impl EffectiveConfig {
                 Ok(())
             }
             "include_dir" => {
-                let mut files = conf_files(target).map_err(unreadable(target))?;
-                files.sort();
+                let files = conf_files(target).map_err(unreadable(target))?;
+                self.files.push(target.to_owned());
                 files.iter().try_for_each(|file| self.append(file, depth))
             }
             _ => self.append(target, depth),
@@ -189,12 +190,12 @@ impl EffectiveConfig {
     }
 }
 
-fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> LayoutError {
+pub(super) fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> LayoutError {
     let path = path.to_owned();
     move |source| LayoutError::Read { path, source }
 }
 
-/// The files that `include_dir` reads.
+/// The files that `include_dir` reads, in order.
 pub(super) fn conf_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -205,11 +206,12 @@ pub(super) fn conf_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
             files.push(path);
         }
     }
+    files.sort();
     Ok(files)
 }
 
 /// Whether a setting must be removed: paths that differ between nodes, and settings that prevent standbys.
-fn cannot_stay(name: &str, value: &str) -> bool {
+pub(super) fn cannot_stay(name: &str, value: &str) -> bool {
     match name {
         "data_directory" | "hba_file" | "ident_file" => true,
         "wal_level" => value.eq_ignore_ascii_case("minimal"),
@@ -228,49 +230,14 @@ fn is_of_other_host(dir: &Path, name: &str, value: &str) -> bool {
     }
 }
 
-/// The name and the value in a line, parsed as in guc-file.l.
+/// The name in lower case, and the value.
 fn setting(line: &str) -> Option<(String, String)> {
-    let line = line.trim();
-    let end = line.find(|c: char| !c.is_alphanumeric() && c != '_' && c != '.' && c != '$');
-    let (name, rest) = line.split_at_checked(end?)?;
-    let rest = rest.trim_start();
-    let rest = rest.strip_prefix('=').unwrap_or(rest).trim_start();
-    if name.is_empty() {
-        return None;
-    }
-    Some((name.to_ascii_lowercase(), value(rest)))
-}
-
-fn value(text: &str) -> String {
-    let Some(quoted) = text.strip_prefix('\'') else {
-        return text.split([' ', '\t', '#']).next().unwrap_or_default().to_owned();
-    };
-    let mut value = String::new();
-    let mut chars = quoted.chars();
-    while let Some(c) = chars.next() {
-        match c {
-            '\'' if !chars.as_str().starts_with('\'') => break,
-            '\'' | '\\' => value.extend(chars.next()),
-            other => value.push(other),
-        }
-    }
-    value
+    config::setting(line).map(|(name, value)| (name.to_ascii_lowercase(), value))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lines_in_all_accepted_forms() {
-        let read = |line| setting(line).map(|(name, value)| format!("{name}={value}"));
-        for line in ["a = 'b c' # d", "A 'b c'", "\ta='b c'\r\n"] {
-            assert_eq!(read(line).as_deref(), Some("a=b c"), "{line}");
-        }
-        assert_eq!(read("x = 'it''s \\'so\\''").as_deref(), Some("x=it's 'so'"));
-        assert_eq!(read("x=12#y").as_deref(), Some("x=12"));
-        assert_eq!((read("# a = 1"), read(""), read("\n")), (None, None, None));
-    }
 
     #[test]
     fn damaged_files_are_rejected_or_combined_for_good() {

@@ -2,11 +2,14 @@
 //! All functions block on the disk.
 
 use super::conf::EffectiveConfig;
+use super::rules::CombinedRules;
 use super::{AUTO, LayoutError};
 use crate::datadir::DataDir;
+use crate::{environment, hba};
+use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Component, PathBuf};
 
 /// PostgreSQL reads these unless a setting names others.
 const USUAL: [&str; 6] =
@@ -47,16 +50,15 @@ impl OwnSettings {
 
 /// The configuration files and certificates inside a data directory, relative to it.
 pub fn own_files(dir: &DataDir) -> BTreeSet<PathBuf> {
-    let mut files: Vec<_> = USUAL.iter().map(|name| dir.join(name)).collect();
+    let mut files: Vec<_> =
+        USUAL.iter().chain([&environment::FILE]).map(|name| dir.join(name)).collect();
     for name in ["postgresql.conf", AUTO] {
         let config = EffectiveConfig::read(&dir.join(name)).unwrap_or_default();
         let named = PLACES.iter().filter_map(|name| config.value(name));
         files.extend(named.map(|file| dir.join(file)).chain(config.files.iter().cloned()));
     }
     for name in ["pg_hba.conf", "pg_ident.conf"] {
-        let text = fs::read(dir.join(name)).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        files.extend(text.lines().flat_map(referred).flat_map(|name| files_at(&dir.join(name))));
+        files.extend(CombinedRules::read(&dir.join(name)).files);
     }
     let inside = |file: &PathBuf| {
         let below = file.strip_prefix(dir.path()).ok()?;
@@ -67,17 +69,17 @@ pub fn own_files(dir: &DataDir) -> BTreeSet<PathBuf> {
     files.iter().filter_map(inside).collect()
 }
 
-/// The files and directories that a line of access rules names.
-fn referred(line: &str) -> Vec<&str> {
-    let words = line.split('#').next().unwrap_or_default().split([' ', '\t', ',']);
-    let words: Vec<_> =
-        words.filter(|word| !word.is_empty()).map(|it| it.trim_matches('"')).collect();
-    match words.as_slice() {
-        [directive, file] if directive.starts_with("include") => vec![file],
-        _ => words.iter().filter_map(|word| word.strip_prefix('@')).collect(),
+/// A digest of the operator's access rules and variables, and of the settings for which `counts` is true.
+pub fn own_digest(dir: &DataDir, counts: impl Fn(&str) -> bool) -> String {
+    let mut digest = Sha256::new_with_prefix(dir.major().unwrap_or_default().to_be_bytes());
+    let own = OwnSettings::read(dir).unwrap_or_default();
+    for (name, value) in own.beneath.iter().chain(&own.above).filter(|(name, _)| counts(name)) {
+        digest.update(format!("{name} = {value}\n"));
     }
-}
-
-fn files_at(path: &Path) -> Vec<PathBuf> {
-    super::conf::conf_files(path).unwrap_or_else(|_| vec![path.to_owned()])
+    let rules = CombinedRules::read(&dir.join("pg_hba.conf")).text;
+    for line in hba::users_lines(&rules).into_iter().filter(|line| !line.starts_with(b"#")) {
+        digest.update(line);
+    }
+    digest.update(fs::read(dir.join(environment::FILE)).unwrap_or_default());
+    hex::encode(digest.finalize())
 }

@@ -4,6 +4,7 @@ pub mod places;
 
 use super::{PostgresSession, SessionError, column};
 use crate::config;
+use crate::profile::{self, ServerProfile};
 use shared::pgsettings::{KnownSetting, REQUIRED, SettingCatalogue, SettingValues};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -129,6 +130,12 @@ impl PostgresSession {
         };
         let settings = rows.iter().map(known).collect::<Result<_, SessionError>>()?;
         Ok(SettingCatalogue { version: self.server_version().await?, settings })
+    }
+
+    /// The parameters and access rules, for a comparison.
+    pub async fn profile(&self) -> Result<ServerProfile, SessionError> {
+        let row = self.one("ask for the configuration", profile::QUERY, &[]).await?;
+        ServerProfile::parse(column(&row, 0, "encode")?).ok_or(SessionError::Answer("a profile"))
     }
 
     /// `pg_reload_conf()`; false if the postmaster could not be signalled.

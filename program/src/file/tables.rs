@@ -1,14 +1,16 @@
 //! The tables of an option file, whose keys only the caller can check.
 
-use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use toml::{Spanned, Value};
 
 /// One key in a table.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct TableEntry {
     /// The names of its tables, and then its own.
     pub path: Vec<String>,
-    /// Its value, or those of its list.
+    /// Its value. A fraction or a date is the text that was written.
+    pub value: Value,
+    /// The text of its value, or those of its list.
     pub values: Vec<String>,
     /// Its line, for errors.
     pub place: String,
@@ -20,7 +22,19 @@ pub(super) fn entries(text: &str, table: &DeTable<'_>) -> Result<Vec<TableEntry>
     let entries = all.into_iter().map(|(path, value)| {
         let place = super::place(text, value.span().start);
         let values = super::values(text, value).map_err(|why| format!("{place}: {why}"))?;
-        Ok(TableEntry { path, values, place })
+        let value = match value.get_ref() {
+            DeValue::Array(_) => values.clone().into(),
+            DeValue::Boolean(is_on) => Value::Boolean(*is_on),
+            DeValue::Integer(_) if let Ok(number) = values.concat().parse() => {
+                Value::Integer(number)
+            }
+            DeValue::Integer(_)
+            | DeValue::String(_)
+            | DeValue::Float(_)
+            | DeValue::Datetime(_)
+            | DeValue::Table(_) => values.concat().into(),
+        };
+        Ok(TableEntry { path, value, values, place })
     });
     entries.collect()
 }

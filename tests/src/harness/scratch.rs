@@ -44,6 +44,14 @@ impl ClusterNode {
         self.pg_ctl(&["start", "-w", "-l", &log.display().to_string()])
     }
 
+    /// The same with options of `postgres`, and with variables.
+    pub fn start_by_hand_with(&self, options: &str, variables: &[(&str, &str)]) -> Result<()> {
+        let mut command = self.own_program("pg_ctl")?;
+        command.arg("-D").arg(self.pgdata()).arg("-l").arg(self.dir().join("by_hand.log"));
+        command.args(["start", "-w", "-o", options]).envs(variables.iter().copied());
+        run(command)
+    }
+
     /// Moves the configuration out of the data directory, as distribution packages do, and starts the server with it.
     /// Returns its directory.
     pub fn start_as_packaged(&self) -> Result<PathBuf> {

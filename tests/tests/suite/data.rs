@@ -1,6 +1,7 @@
 //! Where the data of a node come from, and when they are replaced.
 
 pub mod abandoned_clones;
+mod adopted_layouts;
 pub mod adopted_standbys;
 mod adoption;
 pub mod autoheal;

@@ -9,6 +9,7 @@ use crate::exit::CommandExit;
 use crate::failure::CommandFailure;
 use crate::operation::WaitOptions;
 use crate::output;
+use postgres::config::{quote, setting};
 use serde_json::json;
 use shared::api::ApiError;
 use shared::ids::NodeName;
@@ -72,7 +73,7 @@ fn render(config: &PostgresConfig, node: Option<&NodeName>, values: &SettingValu
          # One line each: name = 'value'. Remove a line to reset its setting.\n\n"
     );
     for (name, value) in values {
-        text.push_str(&format!("{name} = '{}'\n", value.replace('\'', "''")));
+        text.push_str(&format!("{name} = {}\n", quote(value)));
     }
     text
 }
@@ -85,59 +86,20 @@ struct SettingLine {
     value: String,
 }
 
-/// Parses `name = value` as in postgresql.conf, with quotes and comments; a backslash is an ordinary character.
-/// Returns every error with its line.
+/// Parses `name = value` as in postgresql.conf, with quotes, escapes and comments. Returns every error with its line.
 fn parse(text: &str) -> Result<Vec<SettingLine>, String> {
     let mut lines: Vec<SettingLine> = Vec::new();
     let mut faults = Vec::new();
     for (number, line) in editor::lines(text) {
-        match pair(line) {
-            Some((name, _)) if lines.iter().any(|known| known.name.eq_ignore_ascii_case(&name)) => {
+        match setting(line) {
+            Some((name, _)) if lines.iter().any(|known| known.name.eq_ignore_ascii_case(name)) => {
                 faults.push(format!("line {number}: {name} is set twice"));
             }
-            Some((name, value)) => lines.push(SettingLine { number, name, value }),
+            Some((name, value)) => lines.push(SettingLine { number, name: name.to_owned(), value }),
             None => faults.push(format!("line {number}: '{line}' is not name = 'value'")),
         }
     }
     if faults.is_empty() { Ok(lines) } else { Err(faults.join("\n")) }
-}
-
-fn pair(line: &str) -> Option<(String, String)> {
-    let is_name = |c: char| c.is_ascii_alphanumeric() || "_.$".contains(c);
-    let end = line.find(|c| !is_name(c))?;
-    let (name, rest) = line.split_at(end);
-    let rest = rest.trim_start();
-    let rest = rest.strip_prefix('=').unwrap_or(rest).trim_start();
-    let (value, after) = match rest.chars().next()? {
-        '\'' => quoted(rest)?,
-        // A value cannot begin with these characters.
-        '#' | '"' => return None,
-        _ => {
-            let end = rest.find(|c: char| c == '#' || c.is_whitespace()).unwrap_or(rest.len());
-            let (value, after) = rest.split_at(end);
-            (value.to_owned(), after)
-        }
-    };
-    let after = after.trim_start();
-    let fine = !name.is_empty() && (after.is_empty() || after.starts_with('#'));
-    fine.then(|| (name.to_owned(), value))
-}
-
-/// The text up to the closing quote, with doubled quotes as single ones, and the rest of the line.
-fn quoted(text: &str) -> Option<(String, &str)> {
-    let mut value = String::new();
-    let mut rest = text.strip_prefix('\'')?;
-    loop {
-        let (part, after) = rest.split_once('\'')?;
-        value.push_str(part);
-        match after.strip_prefix('\'') {
-            Some(more) => {
-                value.push('\'');
-                rest = more;
-            }
-            None => return Some((value, after)),
-        }
-    }
 }
 
 /// The changes that lead from the old settings to the text.
@@ -177,7 +139,7 @@ mod tests {
             if let Ok(lines) = parse(&text) {
                 let values = pairs(lines);
                 let quoted = |(name, value): &(String, String)| {
-                    format!("{name} = '{}'\n", value.replace('\'', "''"))
+                    format!("{name} = {}\n", quote(value))
                 };
                 let written: String = values.iter().map(quoted).collect();
                 prop_assert_eq!(parse(&written).map(pairs), Ok(values));
@@ -203,6 +165,7 @@ mod tests {
         let expected =
             expected.map(|(number, name, value)| (number, name.to_owned(), value.to_owned()));
         assert_eq!(read(text), expected);
+        assert_eq!(read(r#"a = '%m\t\"x\" \\'"#)[0].2, "%m\t\"x\" \\");
         let saved_elsewhere = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         assert_eq!(read(&program::input::text(saved_elsewhere.as_bytes())), expected);
         assert_eq!(
@@ -214,7 +177,7 @@ mod tests {
     #[test]
     fn what_is_shown_is_read_back_as_no_change() {
         let values: SettingValues =
-            [("a".to_owned(), "it's # one".to_owned()), ("b.c".to_owned(), "\"x\"".to_owned())]
+            [("a".to_owned(), "it's # one".to_owned()), ("b.c".to_owned(), "\"x\" \\t".to_owned())]
                 .into();
         let config = PostgresConfig {
             formation: "default".parse().unwrap(),

@@ -1,18 +1,17 @@
-//! The changes of this host's files.
-//!
-//! What must hold: no file that the operator has configured is lost.
+//! Compares the files of this host with those that it should have, and writes them.
 
 use super::ApplyOptions;
 use crate::config::state_dir;
 use crate::failure::CommandFailure;
-use crate::output;
 use crate::setup::applied::{AppliedRecord, content};
 use crate::setup::cluster_file::{ClusterFile, ClusterOptions};
-use crate::setup::host_files::{
-    self, HAPROXY_FILE, HostFile, KEEPER, KEEPER_FILE, MONITOR, lasting,
+use crate::setup::host_files::{self, HAPROXY_FILE, HostFile, KEEPER_FILE, MONITOR, lasting};
+use crate::setup::plan::facts::{
+    FileFacts, FormerManager, HostData, HostService, HostStage, KeeperFileChange, KeeperPlaces,
 };
-use crate::setup::plan::facts::{FormerManager, HostStage};
-use crate::setup::{auto_failover, refused, services, takeover, unusable};
+use crate::setup::plan::files;
+use crate::setup::{auto_failover, services, takeover, unusable};
+use postgres::config::ManagedConfig;
 use postgres::datadir::DataDir;
 use postgres::durable;
 use postgres::owner::SystemUser;
@@ -29,17 +28,18 @@ pub struct FilePlan {
     pub former_manager: Option<FormerManager>,
     /// The stage once the files are written.
     pub stage: HostStage,
-    /// The node has no data.
-    pub is_cloned: bool,
     pub files: Vec<HostFile>,
+    pub facts: FileFacts,
     changes: Vec<FileChange>,
-    /// The programs that have no data yet.
-    new: Vec<&'static str>,
+    /// The services that have no data yet.
+    new: Vec<HostService>,
 }
 
 struct FileChange {
     path: PathBuf,
-    program: &'static str,
+    service: HostService,
+    /// The service reads it only at its start or at a reload.
+    needs_reload: bool,
     reader: Option<&'static str>,
     before: String,
     text: String,
@@ -56,52 +56,40 @@ impl FilePlan {
         let (options, root) = (&file.options, given.root());
         let host = own_host(given.host.as_deref(), options, record)?;
         let node = options.node_on(&host);
-        let below_root = |path: PathBuf| root.join(path.strip_prefix("/").unwrap_or(&path));
-        let exists = |path| below_root(path).exists();
-        let has_node = |pgdata: PathBuf| {
-            exists(pgdata.join("PG_VERSION")) && exists(state_dir(&pgdata).join("keeper.json"))
-        };
-        let has_data = [
-            (
-                MONITOR,
-                exists(Path::new(host_files::MONITOR_DIR).join("pgdata"))
-                    && !services::is_joining(MONITOR),
-            ),
-            (KEEPER, node.as_ref().is_some_and(|node| has_node(options.pgdata_of(node)))),
-        ];
-        let new: Vec<_> = has_data.into_iter().filter(|it| !it.1).map(|it| it.0).collect();
+        let dir = node.as_ref().map(|node| DataDir::new(options.pgdata_of(node)));
+        let data = dir.as_ref().map_or_default(|dir| data_in(root, dir.path()));
+        let has_monitor = below(root, host_files::MONITOR_DIR.as_ref()).join("pgdata").exists()
+            && !services::is_joining(MONITOR);
+        let mut new = Vec::from_iter((!has_monitor).then_some(HostService::Monitor));
+        new.extend((data != HostData::Node).then_some(HostService::Keeper));
         let (files, mut changes) = (host_files::of(file, &host).map_err(unusable)?, Vec::new());
         for file in &files {
-            changes.extend(FileChange::of(file, root, record, !new.contains(&file.program))?);
+            let has_started = file.service().is_none_or(|service| !new.contains(&service));
+            changes.extend(FileChange::of(file, root, record, has_started)?);
         }
-        let takes_over = options.adopt && new.contains(&KEEPER) && given.root.is_none();
-        let dir =
-            node.as_ref().filter(|_| takes_over).map(|it| DataDir::new(options.pgdata_of(it)));
-        let of_patroni = dir.as_ref().filter(|_| file.patroni.is_some());
+        let takes_over = options.adopt && data != HostData::Node && given.root.is_none();
+        let adopted = dir.as_ref().filter(|_| takes_over);
+        let of_patroni = adopted.filter(|_| options.patroni.is_some());
         let patroni_unit = of_patroni.map(takeover::patroni_unit).transpose()?.flatten();
-        let former_manager =
-            patroni_unit.map(|unit| FormerManager::Patroni(unit, None)).or_else(|| {
-                dir.as_ref().and_then(auto_failover::unit).map(FormerManager::AutoFailover)
-            });
-        let is_cloned =
-            node.as_ref().is_some_and(|it| !exists(options.pgdata_of(it).join("PG_VERSION")));
-        let is_tidy = matches!(record.stage, HostStage::Empty | HostStage::Member)
-            && former_manager.is_none();
-        let stage = if node.is_some() && options.adopt && !is_cloned && !is_tidy {
-            HostStage::Adopting
-        } else if new.contains(&KEEPER) {
-            HostStage::Empty
-        } else {
-            HostStage::Member
+        let former_manager = patroni_unit
+            .map(|unit| FormerManager::Patroni(unit, None))
+            .or_else(|| adopted.and_then(auto_failover::unit).map(FormerManager::AutoFailover));
+        let port = node.as_ref().and_then(|node| match data {
+            HostData::Node => managed_port(&below(root, &options.pgdata_of(node))),
+            HostData::None | HostData::Unmanaged => host_files::unnamed_port(options, node),
+        });
+        let change_of = |path| changes.iter().find(|change| change.path.ends_with(path));
+        let foreign = changes.iter().filter(|change| change.is_foreign && !given.replace);
+        let facts = FileFacts {
+            data,
+            port,
+            foreign: foreign.map(|change| change.path.display().to_string()).collect(),
+            keeper: change_of(KEEPER_FILE).map(|change| change.of_keeper(root)),
+            haproxy_gets_port: change_of(HAPROXY_FILE)
+                .is_some_and(|change| !change.before.contains(&format!(":{} ", options.ports().0))),
         };
-        let port = match &node {
-            Some(node) if new.contains(&KEEPER) => host_files::unnamed_port(options, node),
-            Some(node) => announced_port(&below_root(state_dir(&options.pgdata_of(node)))),
-            None => None,
-        };
-        let plan = Self { host, node, former_manager, stage, is_cloned, files, changes, new };
-        plan.check_changes(given, port, has_node)?;
-        plan.check_port(options, port).map(|()| plan)
+        let stage = files::stage(options.adopt, record.stage, data, former_manager.is_some());
+        Ok(Self { host, node, former_manager, stage, files, facts, changes, new })
     }
 
     pub fn paths(&self) -> Vec<String> {
@@ -109,29 +97,31 @@ impl FilePlan {
     }
 
     /// In the order of their start.
-    pub fn services(&self) -> Vec<&'static str> {
-        let mut all: Vec<_> =
-            self.files.iter().map(|it| it.program).filter(|it| *it != "pgbackrest").collect();
+    pub fn services(&self) -> Vec<HostService> {
+        let mut all: Vec<_> = self.files.iter().filter_map(HostFile::service).collect();
         all.dedup();
         all
     }
 
-    pub fn is_new(&self, program: &str) -> bool {
-        self.new.contains(&program)
+    pub fn is_new(&self, service: HostService) -> bool {
+        self.new.contains(&service)
     }
 
-    /// A running monitor has its peers from its log. Its restart could cost the majority while a dead one is replaced.
-    pub fn outdates(&self, program: &str) -> bool {
+    /// A running monitor has its name and its peers from its log. Its restart could cost the majority while a dead one is
+    /// replaced.
+    pub fn outdates(&self, service: HostService) -> bool {
         let options = |text: &str| {
             let mut options = host_files::table(text);
-            options.retain(|key, _| key != "peers" || self.is_new(program));
+            options.retain(|key, _| !["name", "peers"].contains(&key) || self.is_new(service));
             options
         };
         let differs = |change: &FileChange| {
             !change.path.ends_with(host_files::MONITOR_FILE)
                 || options(&change.before) != options(&change.text)
         };
-        self.changes.iter().any(|change| change.program == program && differs(change))
+        self.changes
+            .iter()
+            .any(|change| change.service == service && change.needs_reload && differs(change))
     }
 
     /// The former content of a file that changes.
@@ -140,6 +130,33 @@ impl FilePlan {
             .iter()
             .find(|change| change.path.ends_with(path))
             .map(|change| change.before.as_str())
+    }
+
+    /// Records the files with which a service works, unless earlier ones are still on record.
+    pub fn remember(&self, service: HostService, record: &mut AppliedRecord) {
+        let former = record.former_files.entry(service).or_default();
+        for change in self.changes.iter().filter(|change| change.service == service) {
+            former.entry(change.path.clone()).or_insert_with(|| change.before.clone());
+        }
+    }
+
+    /// Puts those files back.
+    pub fn restore(
+        &self,
+        service: HostService,
+        record: &mut AppliedRecord,
+    ) -> Result<(), CommandFailure> {
+        for (path, text) in record.former_files.get(&service).into_iter().flatten() {
+            let file = self.files.iter().find(|file| path.ends_with(file.path));
+            let restored = match file.and_then(|file| file.reader) {
+                _ if text.is_empty() => durable::remove(path).map(drop).map_err(io::Error::other),
+                reader => write_file(path, text, reader),
+            };
+            restored.map_err(|error| unwritable(path, &error))?;
+        }
+        record.former_files.remove(&service);
+        record.outdated.remove(&service);
+        Ok(())
     }
 
     /// Returns the copies of the operator's files.
@@ -153,106 +170,12 @@ impl FilePlan {
         for file in &self.files {
             record.add_content(&file.lasting);
         }
-        record
-            .outdated
-            .extend(self.services().into_iter().filter(|it| self.outdates(it)).map(str::to_owned));
+        record.outdated.extend(self.services().into_iter().filter(|it| self.outdates(*it)));
         record.write(root)?;
         let write = |change: &FileChange| {
-            let failed = |error| {
-                unusable(format!("cannot write {}: {}", change.path.display(), in_full(&error)))
-            };
-            change.write().map_err(failed).transpose()
+            change.write().map_err(|error| unwritable(&change.path, &error)).transpose()
         };
         self.changes.iter().filter_map(write).collect()
-    }
-
-    /// The files of HAProxy and pgBackRest have one port for all nodes. The keeper's own calls of pgBackRest do not use it.
-    fn check_port(
-        &self,
-        options: &ClusterOptions,
-        port: Option<u16>,
-    ) -> Result<(), CommandFailure> {
-        let usual = options.ports().0;
-        let Some(found) = port.filter(|port| *port != usual) else { return Ok(()) };
-        let conflict = |client: &str| {
-            format!(
-                "PostgreSQL on this host has the port {found}, and {client} would connect to {usual}: write the port of all nodes into the file, such as `port = {found}`"
-            )
-        };
-        if options.balancer.is_some() {
-            // A fault that is there already must not prevent other changes, such as the replacement of a dead host.
-            let has_fault = |before: &str| before.contains(&format!(":{usual} "));
-            if self.is_new(KEEPER) || !self.replaced(HAPROXY_FILE).is_none_or(has_fault) {
-                let message = format!("nothing was changed, since {}", conflict("HAProxy"));
-                return Err(refused("cannot_adopt", message));
-            }
-            output::note(&format!("warning: {}", conflict("HAProxy")));
-        } else if !options.pgbackrest.is_empty() {
-            output::note(&format!("warning: {}", conflict("`pgbackrest` by hand")));
-        }
-        Ok(())
-    }
-
-    fn check_changes(
-        &self,
-        given: &ApplyOptions,
-        port: Option<u16>,
-        has_node: impl Fn(PathBuf) -> bool,
-    ) -> Result<(), CommandFailure> {
-        if let Some(keeper) = self.changes.iter().find(|it| it.path.ends_with(KEEPER_FILE)) {
-            let differs = |key| {
-                let former = host_files::value_in(&keeper.before, key)?;
-                (Some(&former) != host_files::value_in(&keeper.text, key).as_ref())
-                    .then_some(former)
-            };
-            if let Some(former) =
-                differs("name").filter(|it| !keeper.is_foreign || it.starts_with("node"))
-            {
-                let (node, host) = (self.node.as_deref().unwrap_or_default(), &self.host);
-                let message = format!(
-                    "this host is {former}, and the file makes it {node}: keep the order of hosts, or write it as \"{former}={host}\""
-                );
-                return Err(refused("exists", message));
-            }
-            let rest_port = |text: &str| {
-                let address = host_files::value_in(text, "rest-listen");
-                address.and_then(|it| Some(HostAndPort::of_listener(&it)?.1)).unwrap_or(8008)
-            };
-            let named = |text: &str| host_files::table(text).get("port")?.as_integer();
-            let before = named(&keeper.before);
-            let after = named(&keeper.text);
-            let present = port.map(i64::from).or(before).unwrap_or(5432);
-            let has_other_port = (before != after && after.unwrap_or(5432) != present)
-                || rest_port(&keeper.before) != rest_port(&keeper.text);
-            if has_other_port && !keeper.is_foreign && !self.is_new(KEEPER) {
-                return Err(refused(
-                    "exists",
-                    "the ports of a running cluster cannot be changed by its file: put port and rest-port back",
-                ));
-            }
-            if let Some(former) =
-                differs("pgdata").filter(|it| has_node(it.into()) && self.is_new(KEEPER))
-            {
-                let message = format!(
-                    "the data of this host are in {former}, and the file names another directory: stop the keeper, and move them there together with {former}.pgtandem"
-                );
-                return Err(refused("exists", message));
-            }
-        }
-        let foreign: Vec<_> = self
-            .changes
-            .iter()
-            .filter(|it| it.is_foreign)
-            .map(|it| it.path.display().to_string())
-            .collect();
-        if foreign.is_empty() || given.replace {
-            return Ok(());
-        }
-        let message = format!(
-            "nothing was changed, since these files are configured otherwise: {}; --replace replaces them, and keeps copies. If an earlier release has written them, apply its unchanged file first",
-            foreign.join(", ")
-        );
-        Err(refused("exists", message))
     }
 }
 
@@ -275,35 +198,77 @@ impl FileChange {
         // pgBackRest's own commands keep the operator's configuration.
         let [default, older] = host_files::PGBACKREST_DEFAULTS;
         let is_left = file.path == default && (is_foreign || !is_own(&content(&root.join(older))?));
-        let (program, reader) = (file.program, file.reader);
         Ok((text != before && !is_left).then_some(Self {
             path,
-            program,
-            reader,
+            // The keeper runs pgBackRest.
+            service: file.service().unwrap_or(HostService::Keeper),
+            needs_reload: file.service().is_some(),
+            reader: file.reader,
             before,
             text,
             is_foreign,
         }))
     }
 
+    fn of_keeper(&self, root: &Path) -> KeeperFileChange {
+        let [before, after] = [&self.before, &self.text].map(|text| {
+            let listener = host_files::value_in(text, "rest-listen");
+            let port = host_files::table(text).get("port").and_then(toml::Value::as_integer);
+            KeeperPlaces {
+                name: host_files::value_in(text, "name"),
+                pgdata: host_files::value_in(text, "pgdata"),
+                port: port.and_then(|port| port.try_into().ok()),
+                rest_port: listener
+                    .and_then(|it| Some(HostAndPort::of_listener(&it)?.1))
+                    .unwrap_or(8008),
+            }
+        });
+        let former_data = before.pgdata.as_ref().map(|dir| data_in(root, dir.as_ref()));
+        let has_former_node = former_data == Some(HostData::Node);
+        KeeperFileChange { is_foreign: self.is_foreign, before, after, has_former_node }
+    }
+
     /// Returns the path of the copy, if one was needed.
     fn write(&self) -> io::Result<Option<String>> {
-        std::fs::create_dir_all(durable::parent(&self.path))?;
-        let owner = self.reader.and_then(|name| SystemUser::by_name(name).ok());
-        let owner = owner.unwrap_or_else(SystemUser::current);
-        let is_unit = durable::parent(&self.path).extension().is_some_and(|end| end == "d");
-        let mode = if is_unit { 0o644 } else { 0o600 };
-        let write = |path: &Path, text: &str| {
-            durable::write(path, text.as_bytes(), mode, &owner).map_err(io::Error::other)
-        };
         let now = chrono::Utc::now().format("%Y%m%dT%H%M%S%.3f");
         let copy = self.is_foreign.then(|| format!("{}.{now}", self.path.display()));
         if let Some(copy) = &copy {
-            write(Path::new(copy), &self.before)?;
+            write_file(Path::new(copy), &self.before, self.reader)?;
         }
-        write(&self.path, &self.text)?;
+        write_file(&self.path, &self.text, self.reader)?;
         Ok(copy)
     }
+}
+
+fn write_file(path: &Path, text: &str, reader: Option<&str>) -> io::Result<()> {
+    std::fs::create_dir_all(durable::parent(path))?;
+    let owner = reader.and_then(|name| SystemUser::by_name(name).ok());
+    let owner = owner.unwrap_or_else(SystemUser::current);
+    let is_unit = durable::parent(path).extension().is_some_and(|end| end == "d");
+    let mode = if is_unit { 0o644 } else { 0o600 };
+    durable::write(path, text.as_bytes(), mode, &owner).map(drop).map_err(io::Error::other)
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> CommandFailure {
+    unusable(format!("cannot write {}: {}", path.display(), in_full(error)))
+}
+
+fn below(root: &Path, path: &Path) -> PathBuf {
+    root.join(path.strip_prefix("/").unwrap_or(path))
+}
+
+fn data_in(root: &Path, pgdata: &Path) -> HostData {
+    let paths = [pgdata.join("PG_VERSION"), state_dir(pgdata).join("keeper.json")];
+    match paths.map(|path| below(root, &path).exists()) {
+        [false, _] => HostData::None,
+        [true, false] => HostData::Unmanaged,
+        [true, true] => HostData::Node,
+    }
+}
+
+/// The port of a node that has run. Its keeper stays on it unless its file names another.
+fn managed_port(pgdata: &Path) -> Option<u16> {
+    ManagedConfig::read(&DataDir::new(pgdata)).ok()??.setting("port")?.parse().ok()
 }
 
 /// It may be one that was removed from the file.
@@ -326,11 +291,4 @@ fn own_host(
             hosts.join(", ")
         ))),
     }
-}
-
-/// The port of a node that has run. Its keeper stays on it unless its file names another.
-fn announced_port(state_dir: &Path) -> Option<u16> {
-    let state = std::fs::read(state_dir.join("keeper.json")).ok()?;
-    let state: serde_json::Value = serde_json::from_slice(&state).ok()?;
-    state.pointer("/announced/port")?.as_u64()?.try_into().ok()
 }

@@ -4,36 +4,33 @@ use super::file_changes::FilePlan;
 use crate::failure::CommandFailure;
 use crate::output;
 use crate::setup::applied::AppliedRecord;
-use crate::setup::apply::ApplyOptions;
-use crate::setup::cluster::LiveCluster;
 use crate::setup::cluster_file::{ClusterFile, ClusterOptions};
-use crate::setup::host_files::{self, KEEPER, MONITOR};
-use crate::setup::plan::facts::{FormerManager, HostStage};
-use crate::setup::{
-    auto_failover, patroni, platform, preflight, refused, services, takeover, unusable, virtual_ip,
-};
+use crate::setup::host_files;
+use crate::setup::host_service::HostService::{Haproxy, Keeper, Monitor};
+use crate::setup::parameters::ParameterJudge;
+use crate::setup::plan::facts::FormerManager;
+use crate::setup::plan::node::NodeStart;
+use crate::setup::{auto_failover, patroni, platform, preflight, takeover, unusable, virtual_ip};
 use postgres::datadir::DataDir;
 use postgres::sizing::HostSize;
-use shared::api::GroupStatus;
 use std::path::Path;
 
 impl FilePlan {
     /// Returns what the operator should know.
     pub async fn check_host(
         &self,
-        given: &ApplyOptions,
-        cluster: &LiveCluster<'_>,
+        file: &ClusterFile,
         record: &AppliedRecord,
+        start: NodeStart,
     ) -> Result<Vec<String>, CommandFailure> {
-        let file = cluster.file;
-        let options = &cluster.file.options;
+        let options = &file.options;
         preflight::check_programs(&self.files)?;
         if let (Some(config), Some(FormerManager::Patroni(..))) =
-            (&file.patroni, &self.former_manager)
+            (&options.patroni, &self.former_manager)
         {
             patroni::check_host(config, options, &self.host)?;
         }
-        if self.services().contains(&"haproxy") {
+        if self.services().contains(&Haproxy) {
             platform::check_haproxy(Path::new(platform::SELINUX))?;
         }
         // At once, since it may explain the waits that follow.
@@ -42,7 +39,7 @@ impl FilePlan {
         }
         preflight::check_pgbackrest(&options.pgbackrest).map_err(unusable)?;
         for (program, path) in
-            [(MONITOR, host_files::MONITOR_FILE), (KEEPER, host_files::KEEPER_FILE)]
+            [(Monitor, host_files::MONITOR_FILE), (Keeper, host_files::KEEPER_FILE)]
         {
             if self.outdates(program) {
                 preflight::check_options(&self.files, path).map_err(unusable)?;
@@ -53,112 +50,82 @@ impl FilePlan {
         if let Some(before) = self.replaced(host_files::KEEPER_FILE) {
             notes.extend(virtual_ip::check(options, &self.host, before).await?);
         }
-        notes.extend(self.check_node(given, cluster, record, node).await?);
+        notes.extend(self.check_node(file, record, node, start).await?);
         Ok(notes)
     }
 
     async fn check_node(
         &self,
-        given: &ApplyOptions,
-        cluster: &LiveCluster<'_>,
+        file: &ClusterFile,
         record: &AppliedRecord,
         node: &str,
+        start: NodeStart,
     ) -> Result<Vec<String>, CommandFailure> {
-        let file = cluster.file;
-        let options = &cluster.file.options;
-        if self.outdates(KEEPER) || self.is_new(KEEPER) {
+        let (options, dir) = (&file.options, file.options.data_dir_on(&self.host));
+        if self.outdates(Keeper) || self.is_new(Keeper) {
             preflight::check_stanza(file, node, &self.host)?;
         }
-        if !self.is_new(KEEPER) {
-            if file.patroni.is_some() && !record.services.contains(KEEPER) {
-                takeover::check_no_former_node(&options.data_dir_on(&self.host))?;
+        match start {
+            NodeStart::None => Ok(Vec::new()),
+            NodeStart::Member => {
+                if options.patroni.is_some() && !record.services.contains(&Keeper) {
+                    takeover::check_no_former_node(&dir)?;
+                }
+                if self.outdates(Keeper) {
+                    preflight::check_data(options, node, &[])?;
+                }
+                let notes = [
+                    self.other_repository(),
+                    self.other_environment(node),
+                    size_hint(options, node),
+                ];
+                Ok(notes.into_iter().flatten().collect())
             }
-            if self.outdates(KEEPER) {
-                preflight::check_data(options, node, &[])?;
+            NodeStart::Adoption { has_primary } => {
+                let notes = self.check_data(options, node)?;
+                if self.former_manager.is_none() {
+                    takeover::check_stopped(file, &dir, &self.host, has_primary)?;
+                }
+                Ok(notes)
             }
-            return Ok(self
-                .other_repository()
-                .into_iter()
-                .chain(self.other_environment(node))
-                .chain(size_hint(options, node))
-                .collect());
+            NodeStart::Clone | NodeStart::Follower | NodeStart::Founder => {
+                self.check_data(options, node)?;
+                preflight::check_empty_node(file)?;
+                if start == NodeStart::Follower {
+                    preflight::check_outside(options, node).await?;
+                }
+                let sizes = (start == NodeStart::Founder).then(|| sizes(options, node));
+                Ok(Vec::from_iter(sizes.map(|sizes| {
+                    format!("if this host creates the cluster, it sets {sizes}; `parameters` in the file overrides them")
+                })))
+            }
         }
-        let has_lost_data = self.is_cloned && has_had_data(record);
-        // It may be cloning.
-        if services::state(KEEPER).runs() && !has_lost_data {
-            return Ok(Vec::new());
-        }
-        let status = cluster.connect().await.ok().map(|(_, status)| status);
-        let is_remembered = status.iter().flat_map(|it| &it.nodes).any(|it| it.host == self.host);
-        let why = if record.stage == HostStage::Undone && (is_remembered || !self.is_new(MONITOR)) {
-            format!(
-                "`setup undo` has ended the keeper of this host: to begin again, stop the monitors, and delete {} and /{} on each host",
-                host_files::MONITOR_DIR,
-                host_files::SECRETS
-            )
-        } else if has_lost_data && !given.replace {
-            format!(
-                "the data of {node} are not in {}: mount their disk, or wait for a running clone; --replace clones them again",
-                options.pgdata_of(node).display()
-            )
-        } else {
-            return Ok(Vec::from_iter(
-                self.check_new_node(given, file, node, status.as_ref()).await?,
-            ));
-        };
-        Err(refused("exists", format!("nothing was changed, since {why}")))
     }
 
-    async fn check_new_node(
+    /// Rehearses the first start of the keeper.
+    fn check_data(
         &self,
-        given: &ApplyOptions,
-        file: &ClusterFile,
+        options: &ClusterOptions,
         node: &str,
-        status: Option<&GroupStatus>,
-    ) -> Result<Option<String>, CommandFailure> {
-        let (options, has_primary) = (&file.options, status.is_some_and(|it| it.epoch.0 > 0));
-        let dir = DataDir::new(options.pgdata_of(node));
+    ) -> Result<Vec<String>, CommandFailure> {
         let replaced: &[&str] =
             if matches!(self.former_manager, Some(FormerManager::AutoFailover(_))) {
-                auto_failover::check_monitor_is_stopped(&dir)?;
+                auto_failover::check_monitor_is_stopped(&options.data_dir_on(&self.host))?;
                 auto_failover::NAMES
-            } else if file.patroni.is_some() {
+            } else if options.patroni.is_some() {
                 &["patroni"]
             } else {
                 &[]
             };
-        let needs_restart = preflight::check_data(options, node, replaced)?;
-        if dir.major().is_some() {
-            if self.former_manager.is_none() {
-                takeover::check_stopped(file, &dir, &self.host, has_primary)?;
-            }
-            let note = "PostgreSQL on this host is restarted once: see `pgtandem-keeper check`";
-            return Ok(needs_restart.then(|| note.to_owned()));
+        let found = preflight::check_data(options, node, replaced)?;
+        ParameterJudge::of(options, node).check_all(options, node).map_err(|why| {
+            unusable(format!("nothing was changed, since PostgreSQL rejects the parameters: {why}"))
+        })?;
+        for difference in &found.differences {
+            output::note(&format!("the keeper will {difference}"));
         }
-        preflight::check_empty_node(file, node)?;
-        if options.follow.is_some() && status.is_none_or(|it| it.primary.is_none()) {
-            return preflight::check_outside(options, node).await.map(|()| None);
-        }
-        if has_primary {
-            return Ok(None);
-        }
-        if options.adopt {
-            let dir = dir.path().display();
-            return Err(unusable(format!(
-                "{dir} has no cluster to adopt: mount it, or set pgdata in [nodes.{node}]"
-            )));
-        }
-        if let Some(used) = preflight::used_cluster().filter(|_| !given.beside_existing) {
-            let message = format!(
-                "nothing was changed, since {0} has a cluster with data: adopt it with `setup new --adopt --pgdata {0}`, or start an empty one with --beside-existing",
-                used.display()
-            );
-            return Err(refused("exists", message));
-        }
-        let sizes = sizes(options, node);
-        Ok(Some(format!(
-            "if this host creates the cluster, it sets {sizes}; `parameters` in the file overrides them"
-        )))
+        let note = "PostgreSQL on this host is restarted once: see `pgtandem-keeper check`";
+        Ok(Vec::from_iter(found.needs_restart.then(|| note.to_owned())))
     }
 
     fn other_environment(&self, node: &str) -> Option<String> {
@@ -175,21 +142,10 @@ impl FilePlan {
     }
 }
 
-/// The first hosts of a new cluster get their data after their `apply` has ended. Their mark lasts until a reboot.
-fn has_had_data(record: &AppliedRecord) -> bool {
-    match record.stage {
-        HostStage::Adopting | HostStage::Member => true,
-        HostStage::Empty => {
-            record.services.contains(KEEPER) && services::join_mark(KEEPER).is_none()
-        }
-        HostStage::Untouched | HostStage::Undone => false,
-    }
-}
-
 fn sizes(options: &ClusterOptions, node: &str) -> String {
     let wal_dir = options.waldir_of(node).unwrap_or_else(|| options.pgdata_of(node));
     let mut all = HostSize::measure(&wal_dir).parameters();
-    all.retain(|(name, _)| options.parameters.iter().all(|it| it.0 != *name));
+    all.retain(|(name, _)| !options.parameters.contains_key(*name));
     all.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ")
 }
 

@@ -11,15 +11,17 @@ use crate::progress::PAUSE;
 use crate::setup::applied::{AppliedRecord, EarlierRecord};
 use crate::setup::cluster::LiveCluster;
 use crate::setup::cluster_file::ClusterFile;
-use crate::setup::host_files::{HAPROXY, KEEPER, MONITOR};
+use crate::setup::host_service::HostService::{self, Haproxy, Keeper, Monitor};
 use crate::setup::plan::apply::{self, ApplyStep};
 use crate::setup::plan::facts::{
-    ClusterFacts, DeclarationAnswer, FormerManager, HostFacts, HostStage, JoinMark, PatroniFacts,
-    ServiceFacts,
+    ClusterFacts, DeclarationAnswer, FormerManager, HostFacts, HostPast, HostStage, JoinMark,
+    PatroniFacts, ServiceFacts, UnitState,
 };
 use crate::setup::plan::{Agenda, AgendaItem};
 use crate::setup::rounds::SetupTask;
-use crate::setup::{auto_failover, leftovers, patroni, refused, services, takeover, unusable};
+use crate::setup::{
+    auto_failover, leftovers, patroni, preflight, refused, services, takeover, unusable,
+};
 use shared::api::{CreateToken, DeclarationRequest, OperationOutcome, OperatorAction, TokenRole};
 use std::path::Path;
 use std::time::Duration;
@@ -33,7 +35,10 @@ pub struct ApplyTask<'a> {
     cluster: LiveCluster<'a>,
     files: &'a FilePlan,
     request: DeclarationRequest,
+    past: HostPast,
     record: AppliedRecord,
+    /// Why HAProxy has rejected its new file. It continues to run with the former one.
+    reload_error: Option<String>,
     done: &'a mut AppliedHost,
 }
 
@@ -52,7 +57,7 @@ impl SetupTask for ApplyTask<'_> {
         if !self.given.dry_run {
             self.done.works =
                 facts.cluster.as_ref().is_ok_and(|it| !it.is_forming) && !facts.services.is_empty();
-        } else if matches!(agenda.items.first(), Some(AgendaItem::Do(step)) if *step != ApplyStep::CheckHost)
+        } else if matches!(agenda.items.first(), Some(AgendaItem::Do(step)) if !matches!(step, ApplyStep::CheckHost(_)))
         {
             for item in std::mem::take(&mut agenda.items) {
                 match item {
@@ -68,7 +73,7 @@ impl SetupTask for ApplyTask<'_> {
     async fn take(&mut self, step: &ApplyStep) -> Result<(), CommandFailure> {
         self.act(step).await?;
         self.done.changes.extend(step.changes());
-        if *step == ApplyStep::CheckHost { Ok(()) } else { self.save() }
+        if matches!(step, ApplyStep::CheckHost(_)) { Ok(()) } else { self.save() }
     }
 
     fn patience(&self) -> Duration {
@@ -88,41 +93,61 @@ impl<'a> ApplyTask<'a> {
         let former = record.earlier.declaration(&declaration);
         let request =
             DeclarationRequest { declaration, former, revert: given.revert, dry_run: false };
-        Ok(Self { given, cluster: LiveCluster::new(file)?, files, request, record, done })
+        let may_found = files.is_new(Keeper) && !given.beside_existing;
+        let past = HostPast {
+            stage: record.stage,
+            has_had_keeper: record.services.contains(&Keeper),
+            may_be_cloned: given.replace,
+            other_cluster: may_found.then(preflight::used_cluster).flatten(),
+        };
+        let cluster = LiveCluster::new(file)?;
+        Ok(Self { given, cluster, files, request, past, record, reload_error: None, done })
     }
 
     async fn observe(&self, taken: &[ApplyStep]) -> Result<HostFacts, CommandFailure> {
         let files = self.files;
         let is_written = taken.contains(&ApplyStep::WriteFiles);
         let units = files.services();
-        let service = |unit| ServiceFacts {
+        let service = |unit: HostService| ServiceFacts {
             unit,
-            state: services::state(unit),
-            is_enabled: services::is_enabled(unit),
+            state: services::state(unit.name()),
+            is_enabled: services::is_enabled(unit.name()),
             is_new: files.is_new(unit),
-            is_outdated: self.record.outdated.contains(unit) || !is_written && files.outdates(unit),
-            mark: services::join_mark(unit),
-            last_error: services::last_error(unit),
+            is_outdated: self.record.outdated.contains(&unit)
+                || !is_written && files.outdates(unit),
+            mark: services::join_mark(unit.name()),
+            former_files: self
+                .record
+                .former_files
+                .get(&unit)
+                .map_or(0, std::collections::BTreeMap::len),
+            last_error: match &self.reload_error {
+                Some(error) if unit == Haproxy => error.clone(),
+                Some(_) | None => services::last_error(unit.name()),
+            },
         };
         let services = units.iter().copied().map(service).collect();
         let cluster = self.cluster.observe(&files.host, &self.request).await;
         let is_replaced = taken.iter().any(|step| matches!(step, ApplyStep::ReplaceManager(_)));
         let mut former_manager = if is_replaced { None } else { files.former_manager.clone() };
         if let (Some(FormerManager::Patroni(_, facts)), Some(config), Ok(_)) =
-            (&mut former_manager, &self.cluster.file.patroni, &cluster)
+            (&mut former_manager, &self.cluster.file.options.patroni, &cluster)
         {
             *facts = Some(PatroniFacts {
                 is_paused: patroni::is_paused(config)?,
                 members: patroni::members(config)?,
             });
         }
-        let is_former = |unit: &&str| self.record.services.contains(*unit) && !units.contains(unit);
+        let is_former =
+            |unit: &HostService| self.record.services.contains(unit) && !units.contains(unit);
         Ok(HostFacts {
             host: files.host.clone(),
             stage: if is_written { self.record.stage } else { files.stage },
             changes_files: !self.done.written.is_empty() && !self.given.replace,
+            files: files.facts.clone(),
+            past: self.past.clone(),
             services,
-            former_services: [HAPROXY, KEEPER, MONITOR].into_iter().filter(is_former).collect(),
+            former_services: HostService::ALL.into_iter().filter(is_former).collect(),
             former_manager,
             is_standby: self.cluster.file.options.data_dir_on(&files.host).is_standby(),
             cluster,
@@ -133,23 +158,24 @@ impl<'a> ApplyTask<'a> {
         let file = self.cluster.file;
         let node = self.files.node.as_deref().unwrap_or_default();
         match step {
-            ApplyStep::CheckHost => {
-                self.done.notes =
-                    self.files.check_host(self.given, &self.cluster, &self.record).await?;
+            ApplyStep::CheckHost(start) => {
+                self.done.notes = self.files.check_host(file, &self.record, *start).await?;
             }
+            ApplyStep::KeepFiles(unit) => drop(self.record.former_files.remove(unit)),
+            ApplyStep::RestoreFiles(unit, _) => self.restore_files(*unit)?,
             ApplyStep::WriteFiles => self.write_files()?,
-            ApplyStep::BeginJoining(unit, mark) => self.begin_joining(unit, *mark).await?,
-            ApplyStep::EndJoining(unit, mark) => self.end_joining(unit, *mark).await?,
-            ApplyStep::Start(unit) => self.start(unit)?,
-            ApplyStep::Reload(unit) => self.reload(unit).await?,
-            ApplyStep::Stop(unit) => self.stop(unit)?,
+            ApplyStep::BeginJoining(unit, mark) => self.begin_joining(*unit, *mark).await?,
+            ApplyStep::EndJoining(unit, mark) => self.end_joining(*unit, *mark).await?,
+            ApplyStep::Start(unit) => self.start(*unit)?,
+            ApplyStep::Reload(unit) => self.reload(*unit).await?,
+            ApplyStep::Stop(unit) => self.stop(*unit)?,
             ApplyStep::PausePatroni => {
-                takeover::pause(&file.patroni.clone().unwrap_or_default()).await?;
+                takeover::pause(&file.options.patroni.clone().unwrap_or_default()).await?;
                 output::note(
                     "Patroni is paused: do not resume it; to go back, run `pgtandem setup undo`, first on the primary",
                 );
             }
-            ApplyStep::ReplaceManager(unit) if file.patroni.is_none() => {
+            ApplyStep::ReplaceManager(unit) if file.options.patroni.is_none() => {
                 auto_failover::replace(unit, &mut self.record)?;
             }
             ApplyStep::ReplaceManager(unit) => {
@@ -221,8 +247,14 @@ impl<'a> ApplyTask<'a> {
     }
 
     fn write_files(&mut self) -> Result<(), CommandFailure> {
-        let enabled = self.files.services().into_iter().filter(|unit| services::is_enabled(unit));
-        self.record.services.extend(enabled.map(str::to_owned));
+        for unit in self.files.services() {
+            self.record.services.extend(services::is_enabled(unit.name()).then_some(unit));
+            let works =
+                !self.files.is_new(unit) && services::state(unit.name()) == UnitState::Active;
+            if works && self.files.outdates(unit) {
+                self.files.remember(unit, &mut self.record);
+            }
+        }
         self.done.kept = self.files.write(Path::new("/"), &mut self.record)?;
         // An interrupted takeover may have left it.
         if let (Some(former), None) = (&self.record.patroni_unit, &self.files.former_manager) {
@@ -234,53 +266,67 @@ impl<'a> ApplyTask<'a> {
         Ok(())
     }
 
+    fn restore_files(&mut self, failed: HostService) -> Result<(), CommandFailure> {
+        let mut units = self.record.outdated.clone();
+        units.retain(|unit| self.record.former_files.contains_key(unit));
+        for unit in units.into_iter().chain([failed]) {
+            self.files.restore(unit, &mut self.record)?;
+        }
+        services::systemctl(&["daemon-reload"]).map(drop)
+    }
+
     /// The token in the first secrets of the monitors ends with their first CA, so a running cluster issues another.
-    async fn begin_joining(&self, unit: &str, mark: JoinMark) -> Result<(), CommandFailure> {
+    async fn begin_joining(&self, unit: HostService, mark: JoinMark) -> Result<(), CommandFailure> {
         let mut token = None;
-        if unit == MONITOR
+        if unit == Monitor
             && self.cluster.file.secrets.admin_token.is_some()
             && let Ok((client, _)) = self.cluster.connect().await
         {
             let wanted = CreateToken { role: TokenRole::Monitor, expires_in_s: Some(TOKEN_LIFE_S) };
             token = client.create_token(&self.cluster.formation, &wanted).await?.token;
         }
-        services::begin_joining(unit, mark, token.as_deref())
+        services::begin_joining(unit.name(), mark, token.as_deref())
     }
 
-    async fn end_joining(&mut self, unit: &str, mark: JoinMark) -> Result<(), CommandFailure> {
+    async fn end_joining(
+        &mut self,
+        unit: HostService,
+        mark: JoinMark,
+    ) -> Result<(), CommandFailure> {
         // Otherwise it would join again by itself if it were dropped while it is cut off.
-        if unit == KEEPER && mark == JoinMark::Replacing {
-            self.record.outdated.insert(KEEPER.to_owned());
+        if unit == Keeper && mark == JoinMark::Replacing {
+            self.record.outdated.insert(Keeper);
             self.save()?;
         }
-        if let Some(token) = services::joining_token(unit) {
+        if let Some(token) = services::joining_token(unit.name()) {
             let (client, _) = self.cluster.connect().await?;
             drop(client.revoke_token(&self.cluster.formation, &token.id).await);
         }
-        services::end_joining(unit)
+        services::end_joining(unit.name())
     }
 
-    fn start(&mut self, unit: &str) -> Result<(), CommandFailure> {
-        if services::state(unit).runs() {
-            self.record.services.insert(unit.to_owned());
+    fn start(&mut self, unit: HostService) -> Result<(), CommandFailure> {
+        if services::state(unit.name()).runs() {
+            self.record.services.insert(unit);
         } else {
             self.record.write_start_of(unit)?;
-            drop(services::systemctl(&["reset-failed", unit]));
+            drop(services::systemctl(&["reset-failed", unit.name()]));
         }
-        services::start(unit)
+        services::start(unit.name())
     }
 
-    fn stop(&mut self, unit: &str) -> Result<(), CommandFailure> {
-        services::systemctl(&["disable", "--now", unit])?;
+    fn stop(&mut self, unit: HostService) -> Result<(), CommandFailure> {
+        services::systemctl(&["disable", "--now", unit.name()])?;
         // A dropped keeper and a removed monitor exit with an error.
-        drop(services::systemctl(&["reset-failed", unit]));
-        self.record.services.remove(unit);
+        drop(services::systemctl(&["reset-failed", unit.name()]));
+        self.record.services.remove(&unit);
         Ok(())
     }
 
     /// Whether it has the hosts of the file now, without a reload.
     async fn update_haproxy(&mut self) -> bool {
-        let Some(file) = self.files.files.iter().find(|file| file.program == HAPROXY) else {
+        let Some(file) = self.files.files.iter().find(|file| file.service() == Some(Haproxy))
+        else {
             return false;
         };
         let hosts =
@@ -294,28 +340,34 @@ impl<'a> ApplyTask<'a> {
         is_done
     }
 
-    /// It ends with the former process, whose state must not count as that of the new one.
-    async fn reload(&mut self, unit: &str) -> Result<(), CommandFailure> {
-        if unit == HAPROXY && self.update_haproxy().await {
-            self.record.outdated.remove(unit);
+    /// A reload ends with the former process, whose state must not count as that of the new one.
+    async fn reload(&mut self, unit: HostService) -> Result<(), CommandFailure> {
+        if unit == Haproxy && self.update_haproxy().await {
+            self.record.outdated.remove(&unit);
             return Ok(());
         }
-        let process = || services::property(unit, "InvocationID");
+        let process = || services::property(unit.name(), "InvocationID");
         let before = process();
         let has_server =
             self.cluster.file.options.data_dir_on(&self.files.host).join("postmaster.pid").exists();
         match unit {
             // PostgreSQL continues.
-            KEEPER if has_server && services::property(unit, "MainPID") != "0" => {
-                services::systemctl(&["kill", "--kill-who=main", "--signal=USR2", unit])
+            Keeper if has_server && services::property(unit.name(), "MainPID") != "0" => {
+                services::systemctl(&["kill", "--kill-who=main", "--signal=USR2", unit.name()])
             }
             // systemd is about to start it again.
-            KEEPER if has_server => Ok(String::new()),
-            KEEPER | MONITOR => services::systemctl(&["restart", "--no-block", unit]),
-            _ => services::systemctl(&["reload-or-restart", unit]),
+            Keeper if has_server => Ok(String::new()),
+            Keeper | Monitor => services::systemctl(&["restart", "--no-block", unit.name()]),
+            Haproxy => match services::systemctl(&["reload-or-restart", unit.name()]) {
+                Err(failure) if self.record.former_files.contains_key(&unit) => {
+                    self.reload_error = Some(failure.to_string());
+                    Ok(String::new())
+                }
+                outcome => outcome,
+            },
         }?;
         let deadline = deadline_after(self.given.timeout);
-        while unit != HAPROXY && process() == before {
+        while unit != Haproxy && process() == before {
             if Instant::now() >= deadline {
                 let message = format!(
                     "{unit} has not restarted: see `journalctl -u {unit}`, and run this command again"
@@ -328,7 +380,7 @@ impl<'a> ApplyTask<'a> {
             }
             sleep(PAUSE).await;
         }
-        self.record.outdated.remove(unit);
+        self.record.outdated.remove(&unit);
         Ok(())
     }
 }

@@ -1,10 +1,10 @@
 //! What a file declares to the monitors.
 
-use super::{ClusterFile, ClusterOptions};
-use crate::setup::values::{self, NodeValue};
+use super::{ClusterFile, ClusterOptions, OptionTable};
+use crate::setup::values;
 use sha2::{Digest as _, Sha256};
-use shared::api::{ClusterDeclaration, DeclaredNode};
-use shared::settings::{FormationKey, NodeKey};
+use shared::api::{ClusterDeclaration, DeclaredNode, DeclaredParameters};
+use shared::settings::FormationKey;
 use std::collections::BTreeMap;
 
 impl ClusterOptions {
@@ -16,7 +16,7 @@ impl ClusterOptions {
             all.push((FormationKey::BackupFull, "0 1 * * 0".to_owned()));
             all.push((FormationKey::BackupIncremental, "0 1 * * 1-6".to_owned()));
             all.push((FormationKey::BackupVerify, "0 4 * * 0".to_owned()));
-            if !self.pgbackrest.iter().any(|it| it.contains("retention-full")) {
+            if !self.pgbackrest.iter().any(|(key, _)| key.contains("retention-full")) {
                 all.push((FormationKey::BackupRetention, "2".to_owned()));
             }
         }
@@ -24,35 +24,25 @@ impl ClusterOptions {
         all.extend(
             self.virtual_ip.map(|ip| (FormationKey::CertificateNames, ip.address.to_string())),
         );
-        all.retain(|(key, _)| self.settings.iter().all(|it| it.0 != *key));
+        all.retain(|(key, _)| !self.settings.contains_key(key));
         all
     }
 
     pub(super) fn declaration(&self) -> Result<ClusterDeclaration, String> {
         let mut nodes = BTreeMap::new();
         for (name, host) in self.members() {
-            let is_own = |given: &&NodeValue| given.node.as_str() == name;
-            let settings = self.nodes.iter().filter(is_own);
-            let parameters = self.node_parameters.iter().filter(is_own);
+            let table = self.node(&name);
             let node = DeclaredNode {
                 host: host.to_owned(),
-                settings: settings
-                    .filter_map(|given| Some((given.key.parse().ok()?, given.value.clone())))
-                    .collect(),
-                parameters: parameters
-                    .map(|given| (given.key.clone(), Some(given.value.clone())))
-                    .collect(),
+                settings: table.map_or_default(|table| table.settings.clone()),
+                parameters: table.map_or_default(|table| declared(&table.parameters)),
             };
             nodes.insert(values::node_name(&name)?, node);
         }
         Ok(ClusterDeclaration {
-            settings: self.settings.iter().cloned().collect(),
+            settings: self.settings.clone(),
             defaults: self.implied_settings().into_iter().collect(),
-            parameters: self
-                .parameters
-                .iter()
-                .map(|(name, value)| (name.clone(), Some(value.clone())))
-                .collect(),
+            parameters: declared(&self.parameters),
             nodes,
             monitors: self.monitor_hosts().into_iter().map(str::to_owned).collect(),
             access_rules: self.access_rules.clone(),
@@ -70,21 +60,30 @@ impl ClusterFile {
             let salted = || Sha256::new_with_prefix(&self.secrets.monitor_secrets);
             hashes.entry(key).or_insert_with(salted).update(format!("{value}\n"));
         };
-        for option in &options.programs {
-            let host = option.host.as_ref().map_or_default(|host| format!(" on {host}"));
-            add(format!("{}.{}{host}", option.table.name(), option.key), &option.values.join("\n"));
+        for table in OptionTable::ALL {
+            for (scope, entries) in options.table(table) {
+                let host = options.host_named(scope).map_or_default(|host| format!(" on {host}"));
+                for (key, values) in entries {
+                    add(format!("{}.{key}{host}", table.name()), &values.join("\n"));
+                }
+            }
         }
-        for (key, value) in options.pgbackrest.iter().filter_map(|option| option.split_once('=')) {
+        for (key, value) in &options.pgbackrest {
             add(format!("pgbackrest.{key}"), value);
         }
-        for given in options.nodes.iter().filter(|given| given.key.parse::<NodeKey>().is_err()) {
-            add(format!("{} of {}", given.key, given.node), &given.value);
+        for (node, table) in &options.nodes {
+            for (key, value) in table.of_keeper() {
+                add(format!("{key} of {node}"), &value);
+            }
         }
         for (key, value) in [
             ("bin-dir", options.bin_dir.as_ref().and_then(|path| path.to_str())),
             ("waldir", options.waldir.as_ref().and_then(|path| path.to_str())),
-            ("pgbackrest-config", self.pgbackrest_config.as_ref().and_then(|path| path.to_str())),
-            ("pgbackrest-stanza", self.pgbackrest_stanza.as_deref()),
+            (
+                "pgbackrest-config",
+                options.pgbackrest_config.as_ref().and_then(|path| path.to_str()),
+            ),
+            ("pgbackrest-stanza", options.pgbackrest_stanza.as_deref()),
             ("follow", options.follow.as_deref()),
             ("virtual-ip", options.virtual_ip.map(|ip| ip.to_string()).as_deref()),
         ] {
@@ -108,4 +107,8 @@ impl ClusterFile {
         }
         Ok(all)
     }
+}
+
+fn declared(parameters: &BTreeMap<String, String>) -> DeclaredParameters {
+    parameters.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect()
 }

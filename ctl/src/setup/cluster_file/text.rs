@@ -1,6 +1,6 @@
 //! Writes the files of a new cluster.
 
-use super::{ClusterOptions, OptionTable, PGDATA};
+use super::{ALL_HOSTS, ClusterOptions, OptionTable, PGDATA};
 use crate::failure::CommandFailure;
 use crate::setup::host_files::line;
 use crate::setup::{preflight, refused, unusable};
@@ -63,14 +63,8 @@ impl ClusterOptions {
             line("monitor-secrets", Some(serde_json::to_string(&new.monitors)?)),
         ]
         .concat();
-        let pgbackrest: Vec<_> =
-            self.pgbackrest.iter().filter_map(|option| option.split_once('=')).collect();
-        let values = self.declaration().unwrap_or_default();
-        let parameters: Vec<_> = values
-            .parameters
-            .iter()
-            .filter_map(|(name, value)| Some((name.as_str(), value.as_deref()?)))
-            .collect();
+        let pgbackrest = self.pgbackrest.iter().map(|(key, value)| (&**key, &**value)).collect();
+        let parameters = self.parameters.iter().map(|(name, value)| (&**name, &**value)).collect();
         let all = PrivateParts { rules: &self.access_rules, parameters, pgbackrest };
         // Variables often have keys.
         let variables = self.entries(OptionTable::Environment);
@@ -96,9 +90,8 @@ impl ClusterOptions {
     }
 
     fn text(&self, more: &str, secrets: &str, parts: &PrivateParts<'_>) -> String {
-        let values = self.declaration().unwrap_or_default();
         let settings: Vec<_> =
-            values.settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
+            self.settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
         format!(
             include_str!("cluster.txt"),
             hosts = line("hosts", list(&self.hosts)),
@@ -143,11 +136,9 @@ impl ClusterOptions {
     }
 
     fn entries(&self, table: OptionTable) -> Vec<(&str, &str)> {
-        let options = self.programs.iter().filter(|option| option.table == table);
+        let options = self.table(table).get(ALL_HOSTS).into_iter().flatten();
         options
-            .flat_map(|option| {
-                option.values.iter().map(|value| (option.key.as_str(), value.as_str()))
-            })
+            .flat_map(|(key, all)| all.iter().map(|value| (key.as_str(), value.as_str())))
             .collect()
     }
 
@@ -156,11 +147,13 @@ impl ClusterOptions {
             return table("nodes.node3", &[], "candidate-priority = 0");
         }
         let mut nodes = std::collections::BTreeMap::<_, toml::Table>::new();
-        for given in &self.nodes {
-            nodes
-                .entry(given.node.as_str())
-                .or_default()
-                .insert(given.key.clone(), typed(&given.value));
+        for (name, node) in &self.nodes {
+            let settings = node.settings.iter().map(|(key, value)| (key.as_str(), value.clone()));
+            let all = settings.chain(node.of_keeper());
+            nodes.insert(
+                name.as_str(),
+                all.map(|(key, value)| (key.to_owned(), typed(&value))).collect(),
+            );
         }
         toml::Table::from_iter([("nodes".to_owned(), nodes.into())]).to_string()
     }

@@ -1,24 +1,42 @@
 //! Sorts all that belongs to the Patroni of this host: it is carried over, harmless, or in the way.
 //!
-//! What must hold: what is unknown is in the way. `setup new` sees one host, so each host repeats this before its first
-//! change, and compares the result with the file.
+//! What must hold: what is unknown is in the way.
 
-use super::config::{SYNC_NAMES, awaited_standbys, local_config, merge, text};
-use super::process::ServiceProcess;
-use super::translation::TakeoverSummary;
-use super::{keys, neighbours, patronictl, shared_config, unit};
-use crate::failure::CommandFailure;
 use crate::output;
-use crate::setup::cluster_file::{ClusterOptions, OptionTable, ProgramOption};
-use crate::setup::host_files::{KEEPER, line};
-use crate::setup::{output_of, preflight, refused, services};
-use postgres::owner::SystemUser;
-use serde_json::Value;
+use crate::setup::cluster_file::{ALL_HOSTS, ClusterOptions, OptionTable};
+use crate::setup::host_files::line;
 use shared::settings::FormationKey;
 use shared::size::ByteSize;
 use shared::virtual_ip::VirtualIp;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::fmt;
+
+/// What a takeover keeps, and what it does not.
+#[derive(Debug, Default)]
+pub struct TakeoverSummary {
+    pub carried: Vec<String>,
+    pub not_carried: Vec<String>,
+    /// The keys that concern only Patroni.
+    pub harmless: Vec<String>,
+    /// Further lines for the file of the cluster.
+    pub lines: String,
+}
+
+impl fmt::Display for TakeoverSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (title, lines) in
+            [("carried over", &self.carried), ("not carried over", &self.not_carried)]
+        {
+            if !lines.is_empty() {
+                writeln!(f, "{title}:\n  {}\n", lines.join("\n  "))?;
+            }
+        }
+        if !self.harmless.is_empty() {
+            writeln!(f, "harmless:\n  {}\n", self.harmless.join(", "))?;
+        }
+        Ok(())
+    }
+}
 
 /// By the names with which the operator waives them.
 #[derive(Debug, Default)]
@@ -44,94 +62,7 @@ pub enum NeededEntry {
     Variable(String, String),
 }
 
-/// Refuses the takeover of this host while something is in its way.
-pub fn check_host(
-    config: &Path,
-    options: &ClusterOptions,
-    host: &str,
-) -> Result<(), CommandFailure> {
-    // An interrupted run has passed this check, and has ended Patroni.
-    if ServiceProcess::of_patroni(config).is_none() {
-        return Ok(());
-    }
-    let findings = TakeoverFindings::of(config, options, host)?;
-    let Some(names) = findings.report(options, host) else { return Ok(()) };
-    let entry = line("waive", Some([options.waive.clone(), names].concat()));
-    Err(refused(
-        "in_the_way",
-        format!(
-            "nothing was changed: mend what is in the way, or accept it with `{}` at the top of the file",
-            entry.trim()
-        ),
-    ))
-}
-
 impl TakeoverFindings {
-    pub fn of(config: &Path, options: &ClusterOptions, host: &str) -> Result<Self, CommandFailure> {
-        let mut all = Self::default();
-        let mut effective = shared_config(config)?;
-        merge(&mut effective, local_config(config)?);
-        let mut user = String::new();
-        let mut directory = PathBuf::from("/");
-        let mut replaced = Vec::new();
-        if let Some(process) = ServiceProcess::of_patroni(config) {
-            let of_keeper = services::systemctl(&["cat", KEEPER]).unwrap_or_default();
-            let of_patroni = services::systemctl(&["cat", &process.unit])?;
-            unit::sort_lines(&mut all, &of_patroni, &of_keeper, &neighbours::boot_modules());
-            unit::sort_variables(
-                &mut all,
-                &process.variables,
-                &services::systemctl(&["show-environment"])?,
-            );
-            replaced.push(process.unit.clone());
-            (user, directory) = (services::property(&process.unit, "User"), process.directory);
-        } else {
-            all.in_the_way("unit", "no unit of systemd runs Patroni with this configuration here, so its environment is unknown: run this as root on a member, and name what its command line names");
-        }
-        let data = text(&effective, "postgresql.data_dir").map(|dir| directory.join(dir));
-        if data.is_some_and(|dir| awaited_standbys(&dir).is_some()) {
-            all.add(SYNC_NAMES, TakeoverVerdict::Synchronous);
-        }
-        let user = if user.is_empty() { postgres::owner::DEFAULT_USER.to_owned() } else { user };
-        let version = patronictl(config, &["version"])?;
-        let major =
-            version.rsplit(' ').next().and_then(|number| number.split('.').next()?.parse().ok());
-        let device = keys::watchdog_device(&effective);
-        let has_watchdog = SystemUser::by_name(&user).is_ok_and(|user| {
-            output_of(user.command("test").args(["-w", &device]).as_std_mut()).is_ok()
-        });
-        keys::sort(
-            &mut all,
-            &effective,
-            &keys::PatroniHost { user, directory, major: major.unwrap_or(u32::MAX), has_watchdog },
-        );
-        neighbours::sort(&mut all, &effective, replaced);
-        all.sort_rest(config, &effective);
-        let node = options.node_on(host).unwrap_or_default();
-        // What else that check finds is refused afterwards.
-        if let Ok(true) = preflight::check_data(options, &node, &["patroni"]) {
-            all.in_the_way("restart", "the keeper would restart PostgreSQL on this host once, which ends its sessions, since an option in postmaster.opts or the place of its configuration files would override the keeper: waive this at a time that suits you");
-        }
-        Ok(all)
-    }
-
-    /// Only the pause needs Patroni's REST interface, and the monitors are started before it.
-    fn sort_rest(&mut self, config: &Path, effective: &Value) {
-        let [Some(scope), Some(name)] = ["scope", "name"].map(|key| text(effective, key)) else {
-            return;
-        };
-        if effective["pause"] == true {
-            return;
-        }
-        let why = match patronictl(config, &["version", &scope, &name]) {
-            Ok(said) => said.split_once("failed to get version: ").map(|(_, why)| why.to_owned()),
-            Err(failure) => Some(failure.to_string()),
-        };
-        if let Some(why) = why {
-            self.in_the_way("patronictl", format!("it could not pause Patroni, since it does not reach the REST interface: correct `ctl` or `restapi` in Patroni's configuration ({})", why.trim()));
-        }
-    }
-
     pub fn add(&mut self, name: &str, verdict: TakeoverVerdict) {
         if !matches!(self.0.get(name), Some(TakeoverVerdict::InTheWay(_))) {
             self.0.insert(name.to_owned(), verdict);
@@ -212,27 +143,25 @@ impl TakeoverVerdict {
 }
 
 fn has_loss_limit(options: &ClusterOptions) -> bool {
-    let mut limits = options.settings.iter().filter(|(key, _)| *key == FormationKey::MaxDataLoss);
-    limits.any(|(_, size)| size.parse::<ByteSize>().is_ok())
+    let limit = options.settings.get(&FormationKey::MaxDataLoss);
+    limit.is_some_and(|size| size.parse::<ByteSize>().is_ok())
 }
 
 impl NeededEntry {
     /// Returns its place in the file.
     fn add_to(&self, options: &mut ClusterOptions) -> String {
-        let (table, key, value) = match self {
+        let (table, name, key, value) = match self {
             Self::VirtualIp(ip) => {
                 return format!("virtual-ip {}", options.virtual_ip.get_or_insert(*ip));
             }
-            Self::Keeper(key, value) => (OptionTable::Keeper, *key, value),
-            Self::Variable(name, value) => (OptionTable::Environment, name.as_str(), value),
+            Self::Keeper(key, value) => (&mut options.keeper, "keeper", *key, value),
+            Self::Variable(key, value) => {
+                (&mut options.environment, "environment", key.as_str(), value)
+            }
         };
-        options.programs.push(ProgramOption {
-            table,
-            host: None,
-            key: key.to_owned(),
-            values: vec![value.clone()],
-        });
-        format!("{key} in [{}]", table.name())
+        let entries = table.entry(ALL_HOSTS.to_owned()).or_default();
+        entries.entry(key.to_owned()).or_default().push(value.clone());
+        format!("{key} in [{name}]")
     }
 
     /// `None` if the file has it. The value of a variable may be a secret.
@@ -262,6 +191,7 @@ impl NeededEntry {
 mod tests {
     use super::*;
     use crate::setup::cluster_file::ClusterFile;
+    use crate::setup::patroni::config::SYNC_NAMES;
 
     #[test]
     fn a_limit_of_loss_is_in_the_way_of_synchronous_commits() {
@@ -269,7 +199,7 @@ mod tests {
         all.add(SYNC_NAMES, TakeoverVerdict::Synchronous);
         let mut options = ClusterOptions::default();
         assert!(all.obstacles(&options, "a").is_empty());
-        options.settings.push((FormationKey::MaxDataLoss, "1MB".to_owned()));
+        options.settings.insert(FormationKey::MaxDataLoss, "1MB".to_owned());
         assert!(all.obstacles(&options, "a").contains_key(SYNC_NAMES));
     }
 

@@ -1,20 +1,17 @@
 //! Finds what depends on Patroni or on its store, on this host. Other hosts cannot be seen from here.
 
-use super::config::{plain, text, yaml};
+use super::config::{text, yaml};
 use super::findings::{NeededEntry, TakeoverFindings, TakeoverVerdict};
 use super::process::{self, ServiceProcess};
-use crate::setup::{output_of, services};
+use crate::setup::services;
 use program::interfaces;
 use serde_json::Value;
 use shared::virtual_ip::VirtualIp;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-const VIP_MANAGER: &str = "vip-manager";
-const STORES: [(&str, &str); 4] =
-    [("etcd", "2379"), ("etcd3", "2379"), ("consul", "8500"), ("zookeeper", "2181")];
+pub const VIP_MANAGER: &str = "vip-manager";
 /// These may be between two connections.
 const READERS: [&str; 2] = ["confd", "consul-template"];
 /// Where jobs and checks are configured.
@@ -42,15 +39,17 @@ pub fn sort(all: &mut TakeoverFindings, config: &Value, mut replaced: Vec<String
     }
     sort_dependents(all, &replaced);
     sort_stopped(all);
-    let running =
-        READERS.into_iter().filter(|name| !process::ids_of(name).is_empty()).map(str::to_owned);
-    for name in running.chain(clients_of_store(config)) {
-        all.in_the_way(&name, format!("it reads Patroni's store, whose leader and members would vanish: stop and disable it, or {REMEDY}"));
+    for name in READERS.into_iter().filter(|name| !process::ids_of(name).is_empty()) {
+        sort_reader(all, name);
     }
     let callbacks = ["callbacks", "pre_promote", "before_stop"]
         .map(|key| text(config, &format!("postgresql.{key}")).unwrap_or_default());
     let jobs = JOBS.split_whitespace().flat_map(files_in);
     sort_jobs(all, jobs.chain(scripts_in(&callbacks.join(" "), Path::new("/"))).collect());
+}
+
+pub fn sort_reader(all: &mut TakeoverFindings, name: &str) {
+    all.in_the_way(name, format!("it reads Patroni's store, whose leader and members would vanish: stop and disable it, or {REMEDY}"));
 }
 
 /// Reads these files, and each script that they reach through other scripts.
@@ -184,34 +183,6 @@ impl VipManager {
     }
 }
 
-/// The other programs with a connection to a port of the store.
-fn clients_of_store(config: &Value) -> Vec<String> {
-    let mut ports = Vec::new();
-    for (store, usual) in STORES.iter().filter_map(|(key, port)| Some((config.get(key)?, port))) {
-        let places =
-            ["host", "hosts", "url"].map(|key| store.get(key).map_or_default(plain)).join(" ");
-        let given = places
-            .split(':')
-            .skip(1)
-            .filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next());
-        ports.extend(given.chain([*usual]).map(|port| format!(":{port}")));
-    }
-    let known =
-        ["patroni", "patronictl", "etcd", "consul", VIP_MANAGER].map(process::ids_of).concat();
-    let client = |line: &str| {
-        let peer = line.split_whitespace().nth(3)?;
-        let users = line.split_once("((\"")?.1;
-        let (name, rest) = users.split_once("\",pid=")?;
-        let pid = rest.split(',').next()?.parse().ok()?;
-        (ports.iter().any(|port| peer.ends_with(port))
-            && !known.contains(&pid)
-            && name != "patronictl")
-            .then(|| name.to_owned())
-    };
-    let listed = output_of(Command::new("ss").args(["-Htnp", "state", "established"]));
-    listed.unwrap_or_default().lines().filter_map(client).collect()
-}
-
 /// It does not quote the line, which may have a password.
 fn need_of_patroni(line: &str) -> Option<String> {
     let find = |words: &[&'static str]| words.iter().copied().find(|word| line.contains(word));
@@ -221,8 +192,8 @@ fn need_of_patroni(line: &str) -> Option<String> {
         && line.contains("patroni")
     {
         (word, "would find no running Patroni")
-    } else if line.contains("/leader") {
-        (find(&["etcdctl", "consul kv", ":2379"])?, "would find no leader")
+    } else if find(&["/leader", "/members", "--prefix"]).is_some() {
+        (find(&["etcdctl", "consul kv", ":2379", ":8500"])?, "would find no leader and no members")
     } else {
         return None;
     };

@@ -16,7 +16,11 @@ pub struct ServiceProcess {
 
 /// The processes of a program, which may be a script.
 pub fn ids_of(program: &str) -> Vec<i32> {
-    postgres::process::all().filter(|pid| arguments_of(*pid, program).is_some()).collect()
+    postgres::process::all().filter(|pid| runs(*pid, program)).collect()
+}
+
+pub fn runs(pid: i32, program: &str) -> bool {
+    arguments_of(pid, program).is_some()
 }
 
 impl ServiceProcess {
@@ -52,7 +56,8 @@ impl ServiceProcess {
 
 fn arguments_of(pid: i32, program: &str) -> Option<Vec<String>> {
     let mut all = words(pid, "cmdline");
-    let depth = if all.first()?.contains("python") { 3 } else { 1 };
+    let first = all.first()?;
+    let depth = if first.contains("python") { 3 } else { 1 + usize::from(first.ends_with("sh")) };
     let is_it = |word: &String| word.trim_end_matches(".py").rsplit('/').next() == Some(program);
     let position = all.iter().take(depth).position(is_it)?;
     Some(all.split_off(position + 1))

@@ -1,21 +1,21 @@
 //! Describes a cluster of Patroni in the options of pgtandem.
 
 use super::config::{awaited_standbys, is_off, plain, text};
-use super::findings::TakeoverFindings;
+use super::findings::{TakeoverFindings, TakeoverSummary};
 use super::process::ServiceProcess;
-use super::{PatroniMember, local_config, members, node_name, shared_config};
+use super::{local_config, members, shared_config};
 use crate::commands::set::UNFENCED_PRIMARY;
 use crate::failure::CommandFailure;
 use crate::setup::cluster_file::ClusterOptions;
 use crate::setup::host_files::line;
+use crate::setup::parameters::ParameterJudge;
+use crate::setup::plan::patroni_member::{PatroniMember, node_name};
 use crate::setup::values::{self, ListedHost};
 use crate::setup::{preflight, refused};
-use fsm::pgsettings::managed::least;
 use serde_json::{Value, json};
 use shared::host::HostAndPort;
 use shared::settings::FormationKey;
 use shared::size::ByteSize;
-use std::fmt;
 use std::path::Path;
 
 /// These stay in `postgresql.conf`: the archive is handed over later, the keeper has an option for the sockets, and PostgreSQL 13
@@ -32,33 +32,6 @@ const DEFAULT_TTL_S: u64 = 30;
 /// Patroni's default of `maximum_lag_on_failover`, in bytes.
 const DEFAULT_LAG: u64 = 1 << 20;
 
-/// What a takeover keeps, and what it does not.
-#[derive(Debug, Default)]
-pub struct TakeoverSummary {
-    pub carried: Vec<String>,
-    pub not_carried: Vec<String>,
-    /// The keys that concern only Patroni.
-    pub harmless: Vec<String>,
-    /// Further lines for the file of the cluster.
-    pub lines: String,
-}
-
-impl fmt::Display for TakeoverSummary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (title, lines) in
-            [("carried over", &self.carried), ("not carried over", &self.not_carried)]
-        {
-            if !lines.is_empty() {
-                writeln!(f, "{title}:\n  {}\n", lines.join("\n  "))?;
-            }
-        }
-        if !self.harmless.is_empty() {
-            writeln!(f, "harmless:\n  {}\n", self.harmless.join(", "))?;
-        }
-        Ok(())
-    }
-}
-
 /// Completes the options. Changes nothing in the cluster.
 pub fn describe(
     config: &Path,
@@ -72,7 +45,12 @@ pub fn describe(
         *dir =
             json!(process.directory.join(plain(dir)).components().collect::<std::path::PathBuf>());
     }
-    let found = PatroniCluster { local, shared: shared_config(config)?, members: members(config)? };
+    let found = PatroniCluster {
+        local,
+        shared: shared_config(config)?,
+        members: members(config)?,
+        judge: ParameterJudge::of,
+    };
     let mut summary = found
         .translate(options)
         .map_err(|why| refused("cannot_adopt", format!("no file was written: {why}")))?;
@@ -99,6 +77,8 @@ struct PatroniCluster {
     local: Value,
     shared: Value,
     members: Vec<PatroniMember>,
+    /// Asks the server, once its place is known.
+    judge: fn(&ClusterOptions, &str) -> ParameterJudge,
 }
 
 impl PatroniCluster {
@@ -163,7 +143,7 @@ impl PatroniCluster {
             );
         }
         options.port = port;
-        let given = std::mem::take(&mut options.nodes);
+        let mut tagged = Vec::new();
         for member in &self.members {
             let ListedHost { name, host } =
                 values::listed_host(&format!("{}={}", member.node(), member.address().0))?;
@@ -178,10 +158,17 @@ impl PatroniCluster {
                     continue;
                 };
                 summary.carried.push(format!("{tag} of {name}, as {setting}"));
-                options.nodes.push(values::node_value(&format!("{name}.{setting}"))?);
+                tagged.push(values::node_value(&format!("{name}.{setting}"))?);
             }
         }
-        options.nodes.extend(given);
+        // The operator's own values come first.
+        let given = std::mem::take(&mut options.nodes);
+        tagged.iter().for_each(|value| options.set_node_value(value));
+        for (name, own) in given {
+            let table = options.nodes.entry(name).or_default();
+            own.of_keeper().iter().for_each(|(key, value)| table.set(key, value));
+            table.settings.extend(own.settings);
+        }
         // A permanent slot may have the name of a member.
         options
             .former_slots
@@ -230,8 +217,7 @@ impl PatroniCluster {
         let Some(count) = count else { return self.add_loss_limit(options, summary) };
         let is_strict = is_on("synchronous_mode_strict") || !is_on("synchronous_mode");
         if is_strict || count > 1 {
-            options.settings.retain(|it| it.0 != FormationKey::NumberSyncStandbys);
-            options.settings.push((FormationKey::NumberSyncStandbys, count.to_string()));
+            options.settings.insert(FormationKey::NumberSyncStandbys, count.to_string());
         }
         summary
             .carried
@@ -243,20 +229,21 @@ impl PatroniCluster {
 
     fn add_loss_limit(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
         let modes = [FormationKey::NumberSyncStandbys, FormationKey::MaxDataLoss];
-        if options.settings.iter().any(|it| modes.contains(&it.0)) {
+        if modes.iter().any(|key| options.settings.contains_key(key)) {
             return summary
                 .not_carried
                 .push("asynchronous commits: your own setting applies".to_owned());
         }
         let lag = text(&self.shared, "maximum_lag_on_failover").and_then(|it| it.parse().ok());
         let limit = ByteSize(lag.unwrap_or(DEFAULT_LAG).max(1));
-        options.settings.push((FormationKey::MaxDataLoss, limit.to_string()));
+        options.settings.insert(FormationKey::MaxDataLoss, limit.to_string());
         summary.carried.push(format!(
             "asynchronous commits with automatic failover, as max-data-loss={limit}; without that setting, a failover loses no commit. With it, {UNFENCED_PRIMARY}"
         ));
     }
 
     fn add_parameters(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
+        let judge = (self.judge)(options, "");
         let of = |config: &Value| {
             config
                 .pointer("/postgresql/parameters")
@@ -268,22 +255,20 @@ impl PatroniCluster {
         for (name, value) in of(&self.shared).iter().filter(|it| !it.1.is_null()) {
             if local.contains_key(name)
                 || LEFT.contains(&name.as_str())
-                || options.parameters.iter().any(|it| it.0 == *name)
+                || options.parameters.contains_key(&name.to_ascii_lowercase())
             {
                 continue;
             }
-            let value = plain(value);
-            match (values::parameter(&values::parameter_text(name, &value)), least(name)) {
-                (Ok(_), Some((least, why))) if value.parse().is_ok_and(|it: u16| it < least) => {
-                    summary.not_carried.push(format!(
-                        "{name} = {value} stays in postgresql.conf: raise it to {least}, {why}"
-                    ));
-                }
-                (Ok(parameter), _) => {
+            let accepted = values::parameter_name(name)
+                .and_then(|name| Ok((judge.spelling(&name, &plain(value))?, name)));
+            match accepted {
+                Ok((value, name)) => {
                     carried.push(name.clone());
-                    options.parameters.push(parameter);
+                    options.parameters.insert(name, value);
                 }
-                (Err(why), _) => summary.not_carried.push(why),
+                Err(why) => {
+                    summary.not_carried.push(format!("{why}; postgresql.conf stays as it is"))
+                }
             }
         }
         if !carried.is_empty() {
@@ -296,7 +281,7 @@ impl PatroniCluster {
 
     /// The cluster has outlasted each silence that was shorter than what a cycle leaves of its `ttl`.
     fn add_timeout(&self, options: &mut ClusterOptions, summary: &mut TakeoverSummary) {
-        if options.settings.iter().any(|(key, _)| *key == FormationKey::NodeTimeout) {
+        if options.settings.contains_key(&FormationKey::NodeTimeout) {
             return summary.not_carried.push("ttl: your own node-timeout applies".to_owned());
         }
         let seconds = |key| self.shared.get(key).and_then(|value| plain(value).parse::<u64>().ok());
@@ -304,7 +289,7 @@ impl PatroniCluster {
         let timeout = ttl
             .saturating_sub(seconds("loop_wait").unwrap_or(super::DEFAULT_CYCLE_S))
             .clamp(10, 600);
-        options.settings.push((FormationKey::NodeTimeout, format!("{timeout}s")));
+        options.settings.insert(FormationKey::NodeTimeout, format!("{timeout}s"));
         summary.carried.push(format!("ttl {ttl}, as node-timeout={timeout}s; after a day, `pgtandem check` may advise a shorter one"));
     }
 
@@ -333,6 +318,7 @@ fn setting_of(tag: &str, value: &str) -> Option<String> {
     Some(match tag {
         "nofailover" => "candidate-priority=0".to_owned(),
         "nosync" => "replication-quorum=false".to_owned(),
+        "sync_priority" if value.parse::<i64>().ok()? <= 0 => "replication-quorum=false".to_owned(),
         "noloadbalance" => "serve-reads=false".to_owned(),
         "replicatefrom" => format!("replicate-from={}", node_name(value)),
         // Both defaults, 1 and 50, have to mean the same.
@@ -354,10 +340,24 @@ mod tests {
     use super::super::yaml;
     use super::*;
 
+    fn judge(_: &ClusterOptions, _: &str) -> ParameterJudge {
+        let of_type = |name| json!({ "vartype": name, "enumvals": [], "context": "user" });
+        let settings = json!({
+            "jit": of_type("bool"), "log_line_prefix": of_type("string"), "max_wal_senders": of_type("integer"),
+        });
+        let catalogue = serde_json::from_value(json!({ "version": "15", "settings": settings }));
+        ParameterJudge { programs: None, catalogue: Some(catalogue.unwrap()) }
+    }
+
     fn cluster(shared: &str, members: Value) -> PatroniCluster {
         let local = "restapi: {listen: '0.0.0.0:8009'}\npostgresql: {data_dir: /srv/none/, parameters: {work_mem: 1MB}}";
         let members = serde_json::from_value(members).unwrap();
-        PatroniCluster { local: yaml(local).unwrap(), shared: yaml(shared).unwrap(), members }
+        PatroniCluster {
+            local: yaml(local).unwrap(),
+            shared: yaml(shared).unwrap(),
+            members,
+            judge,
+        }
     }
 
     fn member(name: &str, role: &str, tags: Value) -> Value {
@@ -372,7 +372,11 @@ mod tests {
             jit: false\n    log_line_prefix: '%m '\n    hot_standby: 'on'\n    max_wal_senders: 5\n    archive_command: pgbackrest --stanza=shop archive-push %p";
         let members = json!([
             member("pg-1", "Leader", json!({ "failover_priority": 2, "nosync": false })),
-            member("pg-2", "Sync Standby", json!({ "noloadbalance": true, "rack": "a" })),
+            member(
+                "pg-2",
+                "Sync Standby",
+                json!({ "noloadbalance": true, "rack": "a", "sync_priority": 0 })
+            ),
             member(
                 "pg-3",
                 "Replica",
@@ -381,19 +385,15 @@ mod tests {
         ]);
         let mut options = ClusterOptions::default();
         let summary = cluster(shared, members).translate(&mut options).unwrap();
-        let nodes: Vec<_> = options.nodes.iter().map(ToString::to_string).collect();
-        let wanted = "pg-1.candidate-priority=51 pg-2.serve-reads=false pg-3.candidate-priority=0 \
-            pg-3.replication-quorum=false pg-3.replicate-from=pg-2";
-        assert_eq!(nodes.join(" "), wanted);
-        let parameters = [("jit", "false"), ("log_line_prefix", "%m ")];
-        assert_eq!(options.parameters, parameters.map(|it| (it.0.to_owned(), it.1.to_owned())));
-        assert_eq!(
-            options.settings,
-            [
-                (FormationKey::NumberSyncStandbys, "1".to_owned()),
-                (FormationKey::NodeTimeout, "20s".to_owned())
-            ]
-        );
+        let wanted = "nodes.pg-1 = { candidate-priority = 51 }
+            nodes.pg-2 = { serve-reads = false, replication-quorum = false }
+            nodes.pg-3 = { candidate-priority = 0, replication-quorum = false, replicate-from = 'pg-2' }
+            parameters = { jit = false, log_line_prefix = '%m ' }
+            settings = { number-sync-standbys = 1, node-timeout = '20s' }";
+        let wanted = crate::setup::cluster_file::ClusterFile::parse(wanted).unwrap().options;
+        assert_eq!(options.nodes, wanted.nodes);
+        assert_eq!(options.parameters, wanted.parameters);
+        assert_eq!(options.settings, wanted.settings);
         assert_eq!(
             (options.ports(), options.former_slots.join(" ")),
             ((5433, 8009), "pg_1 pg_2 pg_3".to_owned())
@@ -412,7 +412,7 @@ mod tests {
             let mut options = ClusterOptions::default();
             let members = json!([member("a", "Leader", json!({}))]);
             cluster(shared, members).translate(&mut options).unwrap();
-            assert_eq!(options.settings[0], (FormationKey::MaxDataLoss, limit.to_owned()));
+            assert_eq!(options.settings[&FormationKey::MaxDataLoss], limit);
         }
     }
 
@@ -429,7 +429,7 @@ mod tests {
             found.local["postgresql"]["data_dir"] = json!(data.path());
             let mut options = ClusterOptions::default();
             found.translate(&mut options).unwrap();
-            assert_eq!(options.settings[0], (FormationKey::NumberSyncStandbys, "2".to_owned()));
+            assert_eq!(options.settings[&FormationKey::NumberSyncStandbys], "2");
         }
     }
 

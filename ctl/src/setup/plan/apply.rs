@@ -3,14 +3,17 @@
 //! What must hold: all checks precede the first change, PostgreSQL is not restarted, and a run that was interrupted is
 //! completed by the next one.
 
+use super::facts::HostService::{Keeper, Monitor};
 use super::facts::{
-    ClusterFacts, DeclarationAnswer, HostFacts, HostStage, JoinMark, ServiceFacts, UnitState,
+    ClusterFacts, DeclarationAnswer, HostFacts, HostService, HostStage, JoinMark, ServiceFacts,
+    UnitState,
 };
+use super::node::NodeStart;
 use super::{Agenda, Awaited};
+use crate::failure::CommandFailure;
 use crate::setup::cluster_file::ClusterFile;
-use crate::setup::host_files::{KEEPER, MONITOR};
 use crate::setup::{refused, unusable};
-use shared::api::ValueChange;
+use shared::api::{ApiError, ErrorReason, ValueChange};
 use shared::ids::NodeName;
 use std::collections::BTreeSet;
 
@@ -20,13 +23,17 @@ const STALE_TOKENS: &str =
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ApplyStep {
     /// Runs the checks of PostgreSQL, pgBackRest and the two programs. It changes nothing.
-    CheckHost,
+    CheckHost(NodeStart),
     WriteFiles,
-    BeginJoining(&'static str, JoinMark),
-    EndJoining(&'static str, JoinMark),
-    Start(&'static str),
-    Reload(&'static str),
-    Stop(&'static str),
+    /// Forgets the former files of a service that works with the new ones.
+    KeepFiles(HostService),
+    /// With the error of the service. Services that have not read their new files get the former ones too.
+    RestoreFiles(HostService, String),
+    BeginJoining(HostService, JoinMark),
+    EndJoining(HostService, JoinMark),
+    Start(HostService),
+    Reload(HostService),
+    Stop(HostService),
     PausePatroni,
     /// Ends this unit of a former manager, and starts the keeper.
     ReplaceManager(String),
@@ -58,6 +65,15 @@ pub fn agenda(file: &ClusterFile, facts: &HostFacts, taken: &[ApplyStep]) -> Age
     planner.agenda
 }
 
+pub(super) fn rejection(error: &ApiError) -> CommandFailure {
+    let has_own_reason =
+        error.is(ErrorReason::OlderDeclaration) || error.is(ErrorReason::NameInUse);
+    refused(
+        if has_own_reason { &error.reason } else { "not_changed" },
+        format!("no value was changed: {error}"),
+    )
+}
+
 impl ApplyStep {
     /// The changes that an operator would notice.
     pub fn changes(&self) -> Vec<String> {
@@ -67,13 +83,15 @@ impl ApplyStep {
             Self::Reload(unit) => format!("reload {unit}"),
             Self::Stop(unit) => format!("stop and disable {unit}"),
             Self::PausePatroni => "pause Patroni".to_owned(),
-            Self::ReplaceManager(unit) => format!("replace {unit} by {KEEPER}"),
+            Self::ReplaceManager(unit) => format!("replace {unit} by {Keeper}"),
             Self::RemoveLeftovers => {
                 "remove the former slots and parameters of replication".to_owned()
             }
             Self::DropNode { name, .. } => format!("drop node {name}"),
             Self::RemoveMonitor(name) => format!("remove monitor {name}"),
-            Self::CheckHost
+            Self::CheckHost(_)
+            | Self::KeepFiles(_)
+            | Self::RestoreFiles(..)
             | Self::WriteFiles
             | Self::BeginJoining(..)
             | Self::EndJoining(..)
@@ -89,12 +107,14 @@ impl ApplyStep {
 impl ApplyPlanner<'_> {
     fn plan(&mut self) {
         let facts = self.facts;
+        if self.end_failed_trial() {
+            return;
+        }
         self.guard();
-        self.agenda.once(ApplyStep::CheckHost, self.taken);
         self.agenda.once(ApplyStep::WriteFiles, self.taken);
         for service in &facts.services {
             match &facts.former_manager {
-                Some(manager) if service.unit == KEEPER => self.take_over(manager),
+                Some(manager) if service.unit == Keeper => self.take_over(manager),
                 Some(_) | None => self.load(service),
             }
         }
@@ -108,7 +128,7 @@ impl ApplyPlanner<'_> {
             self.change_cluster(cluster);
         }
         self.await_services();
-        if facts.service(MONITOR).is_some() {
+        if facts.service(Monitor).is_some() {
             self.await_monitors(cluster, &[&facts.host]);
         }
         self.await_nodes(cluster, &[&facts.host]);
@@ -120,7 +140,7 @@ impl ApplyPlanner<'_> {
         if facts.stage == HostStage::Adopting {
             self.tidy(cluster);
         }
-        if facts.stage != HostStage::Member && facts.service(KEEPER).is_some() {
+        if facts.stage != HostStage::Member && facts.service(Keeper).is_some() {
             self.agenda.step(ApplyStep::BecomeMember);
         }
         if !is_repair {
@@ -133,6 +153,7 @@ impl ApplyPlanner<'_> {
     /// Starts a service, or lets it read its changed files. A monitor of the cluster does that in its turn.
     fn load(&mut self, service: &ServiceFacts) {
         let unit = service.unit;
+        self.judge_trial(service);
         let cluster = self.facts.cluster.as_ref().ok();
         let is_outside = service.is_new && service.state != UnitState::Active;
         let has_begun = self
@@ -141,7 +162,7 @@ impl ApplyPlanner<'_> {
             .any(|step| matches!(step, ApplyStep::BeginJoining(own, _) if *own == unit));
         let was_started = self.taken.iter().any(|step| {
             matches!(step, ApplyStep::Start(own) | ApplyStep::Reload(own) if *own == unit)
-                || unit == KEEPER && matches!(step, ApplyStep::ReplaceManager(_))
+                || unit == Keeper && matches!(step, ApplyStep::ReplaceManager(_))
         });
         if service.is_new && !service.state.runs() && !has_begun && !was_started {
             self.agenda.step(ApplyStep::BeginJoining(unit, self.join_mark(cluster)));
@@ -156,7 +177,7 @@ impl ApplyPlanner<'_> {
                 if !service.is_enabled {
                     self.agenda.once(ApplyStep::Start(unit), self.taken);
                 }
-                if service.is_outdated && (unit != MONITOR || is_outside) {
+                if service.is_outdated && (unit != Monitor || is_outside) {
                     self.agenda.step(ApplyStep::Reload(unit));
                 }
             }
@@ -202,7 +223,7 @@ impl ApplyPlanner<'_> {
             return facts
                 .former_services
                 .iter()
-                .for_each(|unit| self.agenda.step(ApplyStep::Stop(unit)));
+                .for_each(|unit| self.agenda.step(ApplyStep::Stop(*unit)));
         }
         if facts.has_new_service() && !self.file.options.adopt && !none.absent.is_empty() {
             let hosts = none.absent.join(" and ");
@@ -213,7 +234,7 @@ impl ApplyPlanner<'_> {
         }
         let failing = facts.services.iter().find(|service| !service.last_error.is_empty());
         let mut cause = failing.map_or(&none.cause, |service| &service.last_error).clone();
-        if facts.service(MONITOR).is_some_and(|monitor| monitor.is_outdated) {
+        if facts.service(Monitor).is_some_and(|monitor| monitor.is_outdated) {
             cause +=
                 "; if its new options repair this one, run `systemctl restart pgtandem-monitor`";
         }
@@ -229,11 +250,11 @@ impl ApplyPlanner<'_> {
                 self.agenda.notes.extend(difference.postponed.clone());
                 self.change_monitors(cluster, difference);
             }
-            DeclarationAnswer::Later(_) if cluster.nodes.is_empty() && self.facts.service(KEEPER).is_none() => {
+            DeclarationAnswer::Later(_) if cluster.nodes.is_empty() && self.facts.service(Keeper).is_none() => {
                 self.agenda.notes.push("the cluster forms once the file is applied on the data hosts".to_owned());
             }
             DeclarationAnswer::Later(cause) => self.agenda.wait(Awaited::Monitors, cause),
-            DeclarationAnswer::Refused(error) => self.agenda.refuse(super::guards::rejection(error)),
+            DeclarationAnswer::Refused(error) => self.agenda.refuse(rejection(error)),
             DeclarationAnswer::Forbidden => self.agenda.notes.push(
                 "the file has no admin-token, so its values are only applied on a host with a monitor".to_owned(),
             ),
@@ -245,7 +266,7 @@ impl ApplyPlanner<'_> {
             self.facts.services.iter().filter(|service| service.state != UnitState::Active)
         {
             // The node shows the progress of a keeper.
-            if service.unit != KEEPER || !service.is_new {
+            if service.unit != Keeper || !service.is_new {
                 self.agenda.wait(Awaited::Start(service.unit), &service.last_error);
             }
         }

@@ -1,12 +1,14 @@
 //! What one round has observed of this host and its cluster.
 
 use super::NodeProgress;
+use super::patroni_member::PatroniMember;
 use crate::setup::cluster_file::monitor_url;
-use crate::setup::patroni::PatroniMember;
+pub use crate::setup::host_service::HostService;
 use serde::{Deserialize, Serialize};
 use shared::api::{ApiError, ClusterDifference, HealthLevel};
-use shared::ids::NodeName;
+use shared::ids::{Epoch, NodeName};
 use shared::pgsettings::NodeConfig;
+use std::path::PathBuf;
 
 #[derive(Debug)]
 pub struct HostFacts {
@@ -14,13 +16,69 @@ pub struct HostFacts {
     pub stage: HostStage,
     /// Its files would change, and the operator has not said `--replace`.
     pub changes_files: bool,
+    pub files: FileFacts,
+    pub past: HostPast,
     /// The services that the file gives it, in the order of their start.
     pub services: Vec<ServiceFacts>,
     /// Those that an earlier file gave it.
-    pub former_services: Vec<&'static str>,
+    pub former_services: Vec<HostService>,
     pub former_manager: Option<FormerManager>,
     pub is_standby: bool,
     pub cluster: Result<ClusterFacts, NoCluster>,
+}
+
+/// The files of a host, when the run began.
+#[derive(Clone, Debug, Default)]
+pub struct FileFacts {
+    pub data: HostData,
+    /// The port of its PostgreSQL, if that is known and the file does not decide it.
+    pub port: Option<u16>,
+    /// The operator's files that would be replaced without `--replace`.
+    pub foreign: Vec<String>,
+    pub keeper: Option<KeeperFileChange>,
+    /// HAProxy's file changes, and has had another port for the nodes.
+    pub haproxy_gets_port: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct KeeperFileChange {
+    /// The operator has written the present file.
+    pub is_foreign: bool,
+    pub before: KeeperPlaces,
+    pub after: KeeperPlaces,
+    /// The data directory of the present file has a node.
+    pub has_former_node: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct KeeperPlaces {
+    pub name: Option<String>,
+    pub pgdata: Option<String>,
+    pub port: Option<u16>,
+    pub rest_port: u16,
+}
+
+/// What a host has had before this run.
+#[derive(Clone, Debug, Default)]
+pub struct HostPast {
+    pub stage: HostStage,
+    pub has_had_keeper: bool,
+    /// The operator has given up data that are gone.
+    pub may_be_cloned: bool,
+    /// Another cluster with data, unless the operator knows of it.
+    pub other_cluster: Option<PathBuf>,
+}
+
+/// What the data directory of a host has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum HostData {
+    /// No cluster, or the host has no node.
+    #[default]
+    None,
+    /// A cluster without a keeper.
+    Unmanaged,
+    /// A cluster and the state of its keeper.
+    Node,
 }
 
 /// How far the node of a host has come.
@@ -40,13 +98,15 @@ pub enum HostStage {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ServiceFacts {
-    pub unit: &'static str,
+    pub unit: HostService,
     pub state: UnitState,
     pub is_enabled: bool,
     /// It had no data when this run began.
     pub is_new: bool,
     /// It has not read its newest files.
     pub is_outdated: bool,
+    /// How many files it has worked with and can get back.
+    pub former_files: usize,
     pub mark: Option<JoinMark>,
     /// Its last line in the journal if systemd is about to start it again after an error, else empty.
     pub last_error: String,
@@ -104,6 +164,7 @@ pub struct NoCluster {
 #[derive(Debug)]
 pub struct ClusterFacts {
     pub primary: Option<NodeName>,
+    pub epoch: Epoch,
     pub is_writable: bool,
     /// The cluster has never had a primary.
     pub is_forming: bool,
@@ -155,7 +216,7 @@ impl UnitState {
 }
 
 impl HostFacts {
-    pub fn service(&self, unit: &str) -> Option<&ServiceFacts> {
+    pub fn service(&self, unit: HostService) -> Option<&ServiceFacts> {
         self.services.iter().find(|service| service.unit == unit)
     }
 
@@ -167,6 +228,10 @@ impl HostFacts {
 impl ClusterFacts {
     pub fn node(&self, name: &str) -> Option<&MemberFacts> {
         self.nodes.iter().find(|node| node.name.as_str() == name)
+    }
+
+    pub fn node_on(&self, host: &str) -> Option<&MemberFacts> {
+        self.nodes.iter().find(|node| node.host == host)
     }
 
     pub fn monitor_on(&self, host: &str) -> Option<&MonitorFacts> {

@@ -1,24 +1,17 @@
-//! The refusals of `setup apply` that depend on the running cluster. All precede its first change.
+//! The refusals and checks of `setup apply`. All precede its first change.
 
-use super::Awaited;
-use super::apply::{ApplyPlanner, ApplyStep};
+use super::apply::{ApplyPlanner, ApplyStep, rejection};
+use super::facts::HostService::Monitor;
 use super::facts::{ClusterFacts, DeclarationAnswer, HostStage, NoCluster, UnitState};
+use super::node::{self, NodeStart};
+use super::{Awaited, files};
 use crate::failure::CommandFailure;
 use crate::setup::cluster_file::ClusterOptions;
-use crate::setup::host_files::{MONITOR, MONITOR_DIR};
+use crate::setup::host_files::MONITOR_DIR;
 use crate::setup::refused;
-use shared::api::{ApiError, ErrorReason, HealthLevel};
+use shared::api::{ErrorReason, HealthLevel};
 
 const NEW_TOKENS: &str = "use the newest copy, or make one with `pgtandem setup secrets FILE` on a host with a working monitor";
-
-pub(super) fn rejection(error: &ApiError) -> CommandFailure {
-    let has_own_reason =
-        error.is(ErrorReason::OlderDeclaration) || error.is(ErrorReason::NameInUse);
-    refused(
-        if has_own_reason { &error.reason } else { "not_changed" },
-        format!("no value was changed: {error}"),
-    )
-}
 
 impl ApplyPlanner<'_> {
     pub(super) fn guard(&mut self) {
@@ -27,12 +20,27 @@ impl ApplyPlanner<'_> {
                 "warning: the tokens of the file are no longer valid, so it cannot replace a machine: {NEW_TOKENS}"
             ));
         }
+        let (facts, options) = (self.facts, &self.file.options);
+        let conflict = files::port_conflict(options, &facts.files);
+        self.agenda.notes.extend(conflict.map(|text| format!("warning: {text}")));
         if self.taken.contains(&ApplyStep::WriteFiles) {
             return;
         }
-        match &self.facts.cluster {
+        let known = facts.cluster.as_ref().ok().and_then(|cluster| cluster.node_on(&facts.host));
+        let name = known.map(|node| node.name.as_str());
+        if let Err(refusal) = files::check(options, &facts.host, &facts.files, name) {
+            self.agenda.refuse(refusal);
+        }
+        match &facts.cluster {
             Ok(cluster) => self.guard_cluster(cluster),
             Err(none) => self.guard_absence(none),
+        }
+        let checked = node::start(options, facts).and_then(|start| {
+            self.agenda.once(ApplyStep::CheckHost(start), self.taken);
+            if start == NodeStart::Founder { node::check_founder(options, facts) } else { Ok(()) }
+        });
+        if let Err(refusal) = checked {
+            self.agenda.refuse(refusal);
         }
     }
 
@@ -63,7 +71,7 @@ impl ApplyPlanner<'_> {
 
     /// A cluster that cannot be reached or verified is not one that has yet to form.
     fn guard_absence(&mut self, none: &NoCluster) {
-        let may_found = self.facts.service(MONITOR).is_some_and(|monitor| monitor.is_new);
+        let may_found = self.facts.service(Monitor).is_some_and(|monitor| monitor.is_new);
         if !self.facts.has_new_service() {
             self.await_verdict(&none.cause);
         } else if none.is_rejected && self.file.secrets.admin_token.is_some() {
@@ -96,8 +104,8 @@ impl ApplyPlanner<'_> {
         if !facts.changes_files || needs_repair || facts.stage != HostStage::Member {
             return;
         }
-        if facts.service(MONITOR).is_some_and(|monitor| !monitor.is_new && !monitor.state.runs()) {
-            self.agenda.once(ApplyStep::Start(MONITOR), self.taken);
+        if facts.service(Monitor).is_some_and(|monitor| !monitor.is_new && !monitor.state.runs()) {
+            self.agenda.once(ApplyStep::Start(Monitor), self.taken);
         }
         self.agenda.wait(
             Awaited::Monitors,
@@ -109,7 +117,7 @@ impl ApplyPlanner<'_> {
         let was_removed = cluster.monitor_on(&self.facts.host).is_none()
             && self
                 .facts
-                .service(MONITOR)
+                .service(Monitor)
                 .is_some_and(|monitor| !monitor.is_new && !monitor.state.runs());
         let why = if self
             .file
@@ -137,9 +145,7 @@ impl ApplyPlanner<'_> {
 
 /// Refuses a file that gives a host another name than the cluster has for it, as after a removal from the middle.
 fn check_names(options: &ClusterOptions, cluster: &ClusterFacts) -> Result<(), CommandFailure> {
-    let known = |host: &str| {
-        cluster.nodes.iter().find(|node| node.host == host).map(|node| node.name.as_str())
-    };
+    let known = |host: &str| cluster.node_on(host).map(|node| node.name.as_str());
     let members = options.members();
     if members.iter().all(|(name, host)| known(host).is_none_or(|known| known == name)) {
         return Ok(());

@@ -5,9 +5,9 @@
 
 use super::Awaited;
 use super::apply::{ApplyPlanner, ApplyStep};
+use super::facts::HostService::{Keeper, Monitor};
 use super::facts::{ClusterFacts, DeclarationAnswer, UnitState};
 use crate::setup::cluster_file::{MONITORS, monitor_url};
-use crate::setup::host_files::{KEEPER, MONITOR};
 use shared::api::{ClusterDifference, HealthLevel};
 
 impl ApplyPlanner<'_> {
@@ -17,7 +17,7 @@ impl ApplyPlanner<'_> {
         difference: &ClusterDifference,
     ) {
         let host = &self.facts.host;
-        let Some(own) = self.facts.service(MONITOR) else { return };
+        let Some(own) = self.facts.service(Monitor) else { return };
         let has_turn = difference.monitor_turn.as_ref() == Some(host);
         let mut steps = Vec::new();
         let mut postponed = Vec::new();
@@ -46,7 +46,7 @@ impl ApplyPlanner<'_> {
         }
         let needs_restart = own.is_outdated && own.state.runs();
         if needs_restart && can_spare(cluster, host) {
-            steps.push(ApplyStep::Reload(MONITOR));
+            steps.push(ApplyStep::Reload(Monitor));
         } else if needs_restart {
             // Another monitor may be starting.
             self.agenda.linger(Awaited::Monitors);
@@ -103,11 +103,11 @@ impl ApplyPlanner<'_> {
             }
         }
         for unit in &self.facts.former_services {
-            if *unit == MONITOR && cluster.monitor_on(host).is_some() {
+            if *unit == Monitor && cluster.monitor_on(host).is_some() {
                 self.agenda.linger(Awaited::Monitors);
                 self.agenda.notes.push("the monitor of this host runs on: apply the file on the other hosts, then here again".to_owned());
-            } else if *unit != KEEPER || !has_node {
-                self.agenda.step(ApplyStep::Stop(unit));
+            } else if *unit != Keeper || !has_node {
+                self.agenda.step(ApplyStep::Stop(*unit));
             }
         }
     }

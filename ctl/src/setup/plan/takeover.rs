@@ -7,9 +7,9 @@
 use super::Awaited;
 use super::apply::{ApplyPlanner, ApplyStep};
 use super::facts::{ClusterFacts, FormerManager};
+use super::patroni_member::PatroniMember;
 use crate::failure::CommandFailure;
 use crate::setup::cluster_file::ClusterOptions;
-use crate::setup::patroni::PatroniMember;
 use crate::setup::refused;
 
 pub const NOT_LEADER: &str = "this host has the data of a primary, but is not the leader in `patronictl list`: let Patroni make it a standby first";

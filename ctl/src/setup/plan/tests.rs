@@ -1,10 +1,13 @@
-//! The agendas, on modelled hosts. The model checks in each state that no host has two managers, and that the monitors have
-//! their majority.
+//! The agendas, on modelled hosts. The model checks in each state that no host has two managers, that the monitors have
+//! their majority, and that only a service is stopped which the cluster has let go.
 
 mod model;
 
 use super::apply::ApplyStep;
-use super::facts::{DeclarationAnswer, HostFacts, HostStage, NoCluster, UnitState};
+use super::facts::HostService::{Keeper, Monitor};
+use super::facts::{
+    DeclarationAnswer, HostFacts, HostStage, KeeperFileChange, KeeperPlaces, NoCluster, UnitState,
+};
 use super::{AgendaItem, apply};
 use crate::setup::cluster_file::ClusterFile;
 use model::ModelCluster;
@@ -67,6 +70,53 @@ fn patroni_replaces_the_keepers() {
     for end in ModelCluster::new(HostStage::Member).ends(&file(OF_PATRONI), ModelCluster::undo) {
         assert!(end.hosts.iter().all(|host| host.has_patroni));
     }
+}
+
+#[test]
+fn members_leave_before_their_services_stop() {
+    for (monitors, of_b, of_c) in
+        [("'a', 'b', 'c'", &[][..], &[Keeper][..]), ("'a'", &[Monitor], &[Keeper, Monitor])]
+    {
+        let text = format!("hosts = ['a=a', 'b=b']\nmonitors = [{monitors}]\nadmin-token = 'x'");
+        let mut cluster = ModelCluster::new(HostStage::Member);
+        cluster.hosts[1].former.extend(of_b);
+        cluster.hosts[2].former.extend(of_c);
+        let ends = cluster.ends(&ClusterFile::parse(&text).unwrap(), ModelCluster::apply);
+        for end in &ends {
+            assert!(end.turn.is_none() && !end.hosts[2].keeper.is_enabled, "{end:#?}");
+            assert!(end.hosts.iter().all(|host| host.dropped == host.former), "{end:#?}");
+        }
+        let has_stopped = ends.iter().any(|end| !end.hosts[2].monitor.is_enabled);
+        assert_eq!(has_stopped, of_c.contains(&Monitor));
+    }
+}
+
+#[test]
+fn a_service_that_cannot_start_gets_its_former_files_back() {
+    for unit in [Keeper, Monitor] {
+        let mut cluster = ModelCluster::new(HostStage::Member);
+        cluster.hosts[1].rejects = Some(unit);
+        for end in cluster.ends(&file(""), ModelCluster::apply) {
+            assert_eq!(end.turn, None, "{end:#?}");
+            for service in [&end.hosts[1].monitor, &end.hosts[1].keeper] {
+                assert!(
+                    service.state == UnitState::Active && service.former_files == 0,
+                    "{end:#?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_host_takes_the_name_that_its_cluster_has_for_it() {
+    let mut facts = ModelCluster::new(HostStage::Member).facts(0);
+    let [before, after] = ["former", "a"]
+        .map(|name| KeeperPlaces { name: Some(name.to_owned()), ..KeeperPlaces::default() });
+    facts.files.keeper = Some(KeeperFileChange { before, after, ..KeeperFileChange::default() });
+    assert_eq!(objection(&facts), None);
+    facts.cluster.as_mut().unwrap().nodes[0].name = "former".parse().unwrap();
+    assert_eq!(objection(&facts).unwrap(), "exists");
 }
 
 #[test]

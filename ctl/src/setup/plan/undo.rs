@@ -137,7 +137,7 @@ impl Agenda<UndoStep> {
         taken: &[UndoStep],
     ) -> Result<(), CommandFailure> {
         // No setting proves that there is no load balancer. Patroni answers the same checks.
-        if file.patroni.is_none() && !facts.without_balancer {
+        if file.options.patroni.is_none() && !facts.without_balancer {
             return Err(checks_would_end(file));
         }
         let has_begun = taken.contains(&UndoStep::BeginWayBack);
@@ -172,7 +172,8 @@ impl Agenda<UndoStep> {
         if facts.is_patroni_resumed {
             self.step(UndoStep::PausePatroni);
         }
-        let needs_stream = !is_primary_lost && !facts.without_monitors && file.patroni.is_none();
+        let needs_stream =
+            !is_primary_lost && !facts.without_monitors && file.options.patroni.is_none();
         if let Some(why) = if needs_stream { &facts.stream_obstacle } else { &facts.obstacle } {
             self.wait(Awaited::Keeper("this host".to_owned()), why);
         }

@@ -53,7 +53,7 @@ pub fn release(file: &ClusterFile, host: &str, dir: &DataDir) -> Result<(), Comm
     leftovers::edit(dir, "postgresql.conf", is_own, &lines)?;
     leftovers::edit(dir, "pg_hba.conf", is_own, "")?;
     // A server that the keeper has started reads this file, and has to follow the one that Patroni writes.
-    let patroni = file.patroni.as_deref().and_then(|it| patroni::local_config(it).ok());
+    let patroni = file.options.patroni.as_deref().and_then(|it| patroni::local_config(it).ok());
     let config_dir = patroni.as_ref().and_then(|it| it.pointer("/postgresql/config_dir")?.as_str());
     let settings = config_dir.map_or(dir.path(), Path::new).join("postgresql.conf");
     let include = format!("include = {}\n", quote(&settings.to_string_lossy()));

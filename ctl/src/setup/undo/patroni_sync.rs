@@ -5,7 +5,8 @@ use crate::output;
 use crate::setup::applied::AppliedRecord;
 use crate::setup::cluster::listens;
 use crate::setup::cluster_file::ClusterFile;
-use crate::setup::patroni::{self, PatroniMember};
+use crate::setup::patroni;
+use crate::setup::plan::patroni_member::PatroniMember;
 use crate::setup::plan::undo::{ReturnedFacts, SyncMode};
 use crate::setup::{psql, services, unusable};
 use serde_json::Value;
@@ -21,7 +22,9 @@ pub async fn observe(
     node: &str,
     record: &AppliedRecord,
 ) -> Result<Option<ReturnedFacts>, CommandFailure> {
-    let (Some(config), Some(unit)) = (&file.patroni, &record.patroni_unit) else { return Ok(None) };
+    let (Some(config), Some(unit)) = (&file.options.patroni, &record.patroni_unit) else {
+        return Ok(None);
+    };
     let options = &file.options;
     let shared = patroni::shared_config(config)?;
     let local = patroni::local_config(config).unwrap_or_default();
@@ -47,7 +50,10 @@ pub async fn observe(
         has_standbys: members.len() > 1,
         shows_synchronous: members.iter().any(PatroniMember::is_synchronous),
         mode: if record.synchronous_mode.is_some() { SyncMode::Suspended } else { mode(&shared) },
-        names: options.value_of(node, "replicate-from").is_none().then(names),
+        names: options
+            .setting_of(node, shared::settings::NodeKey::ReplicateFrom)
+            .is_none()
+            .then(names),
     }))
 }
 
@@ -57,7 +63,7 @@ pub fn turn_off(
     mode: &str,
     record: &mut AppliedRecord,
 ) -> Result<(), CommandFailure> {
-    let Some(config) = &file.patroni else { return Ok(()) };
+    let Some(config) = &file.options.patroni else { return Ok(()) };
     output::note(&format!(
         "no commit waits for Patroni's synchronous standby, so {MODE} is turned off and on; if this is interrupted, run it again"
     ));
@@ -67,7 +73,7 @@ pub fn turn_off(
 }
 
 pub fn turn_on(file: &ClusterFile, record: &mut AppliedRecord) -> Result<(), CommandFailure> {
-    let Some(config) = &file.patroni else { return Ok(()) };
+    let Some(config) = &file.options.patroni else { return Ok(()) };
     let Some(mode) = record.synchronous_mode.take() else { return Ok(()) };
     patroni::set(config, &format!("{MODE}={mode}")).map_err(|why| {
         unusable(format!("Patroni's {MODE} may still be off, so run this command again: {why}"))

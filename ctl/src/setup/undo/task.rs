@@ -74,7 +74,7 @@ impl SetupTask for UndoTask<'_> {
                 begun.map(drop).map_err(|failure| CommandFailure::Here(failure.to_api_error()))
             }
             UndoStep::PausePatroni => {
-                patroni::set(&file.patroni.clone().unwrap_or_default(), "pause=true")?;
+                patroni::set(&file.options.patroni.clone().unwrap_or_default(), "pause=true")?;
                 output::note("Patroni was resumed, and is paused again");
                 Ok(())
             }
@@ -120,7 +120,7 @@ impl<'a> UndoTask<'a> {
         let file = self.cluster.file;
         settling::check_site(self.server.dir)?;
         // A Patroni that cannot read its store stops its primary.
-        let is_paused = file.patroni.as_deref().map(patroni::is_paused).transpose()?;
+        let is_paused = file.options.patroni.as_deref().map(patroni::is_paused).transpose()?;
         let primary = self.observe_primary().await.map_err(|failure| failure.to_string());
         let silence = self.server.read_report(&self.record.host, file.options.ports().1).await;
         let obstacle = |needs_stream| {

@@ -68,7 +68,8 @@ pub fn admit(
     found: AddressOccupant,
 ) -> Result<(), ApiError> {
     let Some((id, node)) = former(group.record, request) else { return Ok(()) };
-    let (accepted, joining) = (node.process.as_ref(), &request.process);
+    let accepted = node.process.as_ref();
+    let joining = &request.process;
     // The accepted process began to use its address later than the joining one.
     if accepted.is_some_and(|accepted| joining.since < accepted.since) {
         return Err(copy(node, request, "has moved to"));

@@ -108,6 +108,10 @@ fn a_new_node_gets_the_port_to_which_haproxy_connects() -> Result<()> {
     ensure!(run(dir, APPLY)?.0 == 0);
     ensure!(fs::read_to_string(&keeper)?.contains("port = 5432"));
 
+    let adopting = new.replace("cluster.toml", "adopted.toml --adopt");
+    ensure!(run(dir, &format!("{adopting} {}", data.display()))?.0 == 0);
+    ensure!(fs::read_to_string(dir.join("adopted.toml"))?.contains("\nport = 5544\n"));
+
     edit(&file, "\nhosts =", "\nadopt = true\nhosts =")?;
     let (code, said) = run(dir, APPLY)?;
     ensure!(code == 3 && said.contains("`port = 5544`"), "{said}");
@@ -122,7 +126,8 @@ fn a_new_node_gets_the_port_to_which_haproxy_connects() -> Result<()> {
     let state = own.with_extension("pgtandem");
     fs::create_dir_all(own.join("PG_VERSION"))?;
     fs::create_dir(&state)?;
-    fs::write(state.join("keeper.json"), r#"{"announced": {"port": 5544}}"#)?;
+    fs::write(state.join("keeper.json"), "")?;
+    fs::write(own.join("pgtandem.conf"), "port = '5544'")?;
     fs::remove_file(dir.join("etc/haproxy/haproxy.cfg"))?;
     let unnamed = fs::read_to_string(&file)?;
     for (lines, expected) in [
@@ -197,14 +202,15 @@ fn tables_reach_the_files_of_their_hosts_and_secrets_stay_apart() -> Result<()> 
         ("[keper]\nwatchdog = 1", "there is no table [keper]"),
         ("[keeper.node9]\nwatchdog = 1", "node9 is none of the hosts"),
         ("[nodes.node1]\nwatchdog = 1", "[keeper.node1]"),
-        ("[monitor]\nnode-timeout = 5s", "[settings]"),
-        ("[parameters]\nbalancer = db", "above the first [table]"),
+        ("[monitor]\nnode-timeout = '5s'", "[settings]"),
+        ("[settings]\nnode-timeout = 5s", r#"write node-timeout = "5s""#),
+        ("[parameters]\nbalancer = 'db'", "above the first [table]"),
     ] {
         let (code, said) = apply_with(more)?;
         ensure!(code == 2 && said.contains(why) && said.contains("line "), "{more}: {said}");
     }
     let (code, said) = apply_with(
-        "[keeper]\nmax-rate = 1M\nhook = ['on_fence=/a', 'on_fence=/b']\n[keeper.node2]\nmax_rate = 2M\n\
+        "[keeper]\nmax-rate = '1M'\nhook = ['on_fence=/a', 'on_fence=/b']\n[keeper.node2]\nmax_rate = '2M'\n\
         [monitor.192.0.2.2]\nmetrics-open = true\n[environment]\nA = 'x \"y\"'\n[environment.node1]\nA = 1",
     )?;
     ensure!(code == 0, "{said}");

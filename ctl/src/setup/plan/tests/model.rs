@@ -1,18 +1,20 @@
 //! Three hosts that follow the real agendas. Host 0 has the primary.
 
 use crate::setup::cluster_file::{ClusterFile, monitor_url};
-use crate::setup::host_files::{KEEPER, MONITOR};
 use crate::setup::plan::apply::{self, ApplyStep};
+use crate::setup::plan::facts::HostService::{Keeper, Monitor};
 use crate::setup::plan::facts::{
-    ClusterFacts, DeclarationAnswer, FormerManager, HostFacts, HostStage, MemberFacts,
-    MonitorFacts, NoCluster, PatroniFacts, ServiceFacts, UnitState,
+    ClusterFacts, DeclarationAnswer, FileFacts, FormerManager, HostData, HostFacts, HostPast,
+    HostService, HostStage, MemberFacts, MonitorFacts, NoCluster, PatroniFacts, ServiceFacts,
+    UnitState,
 };
 use crate::setup::plan::undo::{
     self, ManagedFacts, PrimaryFacts, PrimaryState, UndoFacts, UndoStep,
 };
 use crate::setup::plan::{Agenda, AgendaItem};
 use shared::api::{ClusterDifference, HealthLevel};
-use std::collections::HashSet;
+use shared::ids::Epoch;
+use std::collections::{BTreeSet, HashSet};
 
 pub const HOSTS: [&str; 3] = ["a", "b", "c"];
 
@@ -23,6 +25,12 @@ pub struct ModelHost {
     pub keeper: ServiceFacts,
     pub has_patroni: bool,
     pub is_done: bool,
+    /// The services that the file no longer gives it.
+    pub former: BTreeSet<HostService>,
+    /// Those that the cluster has let go.
+    pub dropped: BTreeSet<HostService>,
+    /// The service that cannot start with its new files.
+    pub rejects: Option<HostService>,
     taken: Vec<ApplyStep>,
     undone: Vec<UndoStep>,
     /// A step that was planned from facts which may be outdated by now.
@@ -36,6 +44,7 @@ pub struct ModelCluster {
     pub is_declared: bool,
     pub turn: Option<usize>,
     pub is_patroni_paused: bool,
+    leader: usize,
     is_founded: bool,
     is_way_back: bool,
     was_interrupted: bool,
@@ -59,12 +68,12 @@ impl ModelCluster {
         let has_patroni = stage == HostStage::Adopting;
         let host = ModelHost {
             stage,
-            monitor: service(MONITOR),
-            keeper: service(KEEPER),
+            monitor: service(Monitor),
+            keeper: service(Keeper),
             has_patroni,
             ..ModelHost::default()
         };
-        Self { hosts: HOSTS.map(|_| host.clone()), is_founded: runs, ..Self::default() }
+        Self { hosts: HOSTS.map(|_| host.clone()), leader: 2, is_founded: runs, ..Self::default() }
     }
 
     /// Tries each order of the rounds, with one interruption at each point. Returns the states in which nothing more happens.
@@ -97,8 +106,12 @@ impl ModelCluster {
     }
 
     fn check(&self) {
-        let working = self.hosts.iter().filter(|host| host.monitor.state == UnitState::Active);
-        assert!(!self.is_founded || working.count() >= 2, "no majority: {self:#?}");
+        let voters: Vec<_> = (0..3).filter(|at| self.votes(*at)).collect();
+        let working =
+            voters.iter().filter(|at| self.hosts[**at].monitor.state == UnitState::Active);
+        // The only voter may restart.
+        let is_enough = working.count() > voters.len() / 2 || self.members() == 1;
+        assert!(!self.is_founded || is_enough, "no majority: {self:#?}");
         let has_keeper = |host: &ModelHost| host.keeper.state.runs();
         for host in self.hosts.iter().filter(|host| host.has_patroni) {
             let is_alone = !self.hosts.iter().any(has_keeper);
@@ -107,6 +120,15 @@ impl ModelCluster {
                 "two managers: {self:#?}"
             );
         }
+    }
+
+    fn members(&self) -> usize {
+        self.hosts.iter().filter(|host| !host.dropped.contains(&Monitor)).count()
+    }
+
+    /// Of fewer than three monitors, only the leader has a vote.
+    fn votes(&self, at: usize) -> bool {
+        self.members() == 3 || at == self.leader
     }
 
     fn finish_start(&mut self, at: usize) {
@@ -151,12 +173,26 @@ impl ModelCluster {
             absent: absent.map(|other| HOSTS[other].to_owned()).collect(),
             ..NoCluster::default()
         };
+        let (former, services): (Vec<_>, Vec<_>) = [&host.monitor, &host.keeper]
+            .into_iter()
+            .partition(|own| host.former.contains(&own.unit));
+        let data = match (host.keeper.is_new, host.stage) {
+            (false, _) => HostData::Node,
+            (true, HostStage::Adopting) => HostData::Unmanaged,
+            (true, _) => HostData::None,
+        };
         HostFacts {
             host: HOSTS[at].to_owned(),
             stage: host.stage,
             changes_files: true,
-            services: vec![host.monitor.clone(), host.keeper.clone()],
-            former_services: Vec::new(),
+            files: FileFacts { data, ..FileFacts::default() },
+            past: HostPast::default(),
+            services: services.into_iter().cloned().collect(),
+            former_services: former
+                .iter()
+                .filter(|own| own.is_enabled)
+                .map(|own| own.unit)
+                .collect(),
             former_manager: host
                 .has_patroni
                 .then(|| FormerManager::Patroni(String::new(), patroni())),
@@ -167,25 +203,30 @@ impl ModelCluster {
 
     fn cluster_facts(&self) -> ClusterFacts {
         let hosts = || HOSTS.into_iter().zip(&self.hosts);
+        let members = |unit| hosts().filter(move |(_, host)| !host.dropped.contains(&unit));
+        let leaving = |unit| members(unit).filter(move |(_, host)| host.former.contains(&unit));
         let nodes =
-            hosts().filter(|(_, host)| host.keeper.state.runs()).map(|(name, _)| MemberFacts {
-                name: name.parse().unwrap(),
-                host: name.to_owned(),
-                health: HealthLevel::Ok,
-                keeps_data: false,
-                progress: None,
-                warning: String::new(),
-                other_slots: Some(Vec::new()),
+            members(Keeper).filter(|(_, host)| host.keeper.state.runs()).map(|(name, _)| {
+                MemberFacts {
+                    name: name.parse().unwrap(),
+                    host: name.to_owned(),
+                    health: HealthLevel::Ok,
+                    keeps_data: false,
+                    progress: None,
+                    warning: String::new(),
+                    other_slots: Some(Vec::new()),
+                }
             });
-        let monitors = hosts().map(|(name, host)| MonitorFacts {
+        let monitors = members(Monitor).map(|(name, host)| MonitorFacts {
             name: name.parse().unwrap(),
             url: Some(monitor_url(name)),
             works: host.monitor.state == UnitState::Active,
-            votes: true,
-            leads: name == "c",
+            votes: self.votes(position(name)),
+            leads: position(name) == self.leader,
         });
         ClusterFacts {
             primary: self.hosts[0].keeper.state.runs().then(|| "a".parse().unwrap()),
+            epoch: Epoch(1),
             is_writable: true,
             is_forming: false,
             nodes: nodes.collect(),
@@ -194,6 +235,8 @@ impl ModelCluster {
             answer: DeclarationAnswer::Accepted(ClusterDifference {
                 is_new: !self.is_declared,
                 monitor_turn: self.turn.map(|at| HOSTS[at].to_owned()),
+                former_nodes: leaving(Keeper).map(|(name, _)| name.parse().unwrap()).collect(),
+                former_monitors: leaving(Monitor).map(|(name, _)| name.to_owned()).collect(),
                 ..ClusterDifference::default()
             }),
             has_stale_tokens: false,
@@ -204,6 +247,10 @@ impl ModelCluster {
     fn first<Step>(&mut self, at: usize, agenda: Agenda<Step>) -> Option<Step> {
         match agenda.items.into_iter().find(|item| !matches!(item, AgendaItem::Linger(..))) {
             Some(AgendaItem::Do(step)) => return Some(step),
+            Some(AgendaItem::Refuse(_)) if self.hosts[at].rejects.is_some() => {
+                self.end_run(at);
+                self.hosts[at].is_done = true;
+            }
             Some(_) => {}
             None => {
                 self.end_run(at);
@@ -218,13 +265,20 @@ impl ModelCluster {
             return self.take(at, step);
         }
         match self.first(at, apply::agenda(file, &self.facts(at), &self.hosts[at].taken)) {
-            Some(step @ (ApplyStep::Reload(MONITOR) | ApplyStep::TakeTurn)) => {
+            Some(step @ (ApplyStep::Reload(Monitor) | ApplyStep::TakeTurn)) => {
                 self.hosts[at].planned = Some(step);
             }
             // These have no effect in the model, so their order among the hosts does not matter.
             Some(
-                step @ (ApplyStep::CheckHost | ApplyStep::WriteFiles | ApplyStep::RemoveLeftovers),
+                step @ (ApplyStep::CheckHost(_)
+                | ApplyStep::WriteFiles
+                | ApplyStep::RemoveLeftovers),
             ) => {
+                if let (ApplyStep::WriteFiles, Some(unit)) = (&step, self.hosts[at].rejects) {
+                    let service = self.service(at, unit);
+                    service.is_outdated |= service.former_files == 0;
+                    service.former_files = 1;
+                }
                 self.hosts[at].taken.push(step);
                 self.apply(file, at);
             }
@@ -233,7 +287,6 @@ impl ModelCluster {
         }
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "these hosts need no other step")]
     fn take(&mut self, at: usize, step: ApplyStep) {
         match step {
             ApplyStep::BeginJoining(unit, mark) => self.service(at, unit).mark = Some(mark),
@@ -243,31 +296,61 @@ impl ModelCluster {
             ApplyStep::ReplaceManager(_) => {
                 assert!(self.hosts[..at].iter().all(|earlier| !earlier.has_patroni));
                 self.hosts[at].has_patroni = false;
-                self.start(at, KEEPER);
+                self.start(at, Keeper);
             }
             ApplyStep::BecomeMember => self.hosts[at].stage = HostStage::Member,
             ApplyStep::Declare(_) => self.is_declared = true,
             ApplyStep::TakeTurn => self.turn = self.turn.or(Some(at)),
             ApplyStep::ReturnTurn => self.turn = self.turn.filter(|holder| *holder != at),
-            _ => panic!("{step:?}"),
+            ApplyStep::KeepFiles(unit) | ApplyStep::RestoreFiles(unit, _) => {
+                self.service(at, unit).former_files = 0;
+            }
+            ApplyStep::MoveLead(ref name) => self.leader = position(name.as_str()),
+            ApplyStep::DropNode { ref name, .. } => self.let_go(position(name.as_str()), Keeper),
+            ApplyStep::RemoveMonitor(ref name) => {
+                assert!(self.turn == Some(at) && position(name.as_str()) != self.leader);
+                self.let_go(position(name.as_str()), Monitor);
+            }
+            ApplyStep::Stop(unit) => {
+                assert!(self.hosts[at].dropped.contains(&unit), "a member was stopped: {self:#?}");
+                let service = self.service(at, unit);
+                (service.state, service.is_enabled) = (UnitState::Inactive, false);
+            }
+            ApplyStep::CheckHost(_)
+            | ApplyStep::WriteFiles
+            | ApplyStep::RemoveLeftovers
+            | ApplyStep::DropSlots(_) => {}
         }
         // The others matter only after a failure, and would multiply the states.
         let taken = &mut self.hosts[at].taken;
         taken.retain(|earlier| {
             !matches!(earlier, ApplyStep::BeginJoining(..) | ApplyStep::PausePatroni)
         });
-        if matches!(step, ApplyStep::BeginJoining(..) | ApplyStep::PausePatroni) {
+        if matches!(
+            step,
+            ApplyStep::BeginJoining(..) | ApplyStep::PausePatroni | ApplyStep::RestoreFiles(..)
+        ) {
             taken.push(step);
         }
     }
 
-    fn service(&mut self, at: usize, unit: &str) -> &mut ServiceFacts {
-        if unit == MONITOR { &mut self.hosts[at].monitor } else { &mut self.hosts[at].keeper }
+    fn let_go(&mut self, at: usize, unit: HostService) {
+        assert!(self.is_declared && self.hosts[at].former.contains(&unit), "{self:#?}");
+        self.hosts[at].dropped.insert(unit);
     }
 
-    fn start(&mut self, at: usize, unit: &str) {
+    fn service(&mut self, at: usize, unit: HostService) -> &mut ServiceFacts {
+        if unit == Monitor { &mut self.hosts[at].monitor } else { &mut self.hosts[at].keeper }
+    }
+
+    fn start(&mut self, at: usize, unit: HostService) {
+        let rejects = self.hosts[at].rejects == Some(unit);
         let service = self.service(at, unit);
-        service.state = if unit == MONITOR { UnitState::Changing } else { UnitState::Active };
+        service.state = match unit {
+            _ if rejects && service.former_files > 0 => UnitState::Failed("no".to_owned()),
+            Monitor => UnitState::Changing,
+            Keeper | HostService::Haproxy => UnitState::Active,
+        };
         service.is_enabled = true;
         service.is_outdated = false;
     }
@@ -315,4 +398,8 @@ impl ModelCluster {
         }
         self.hosts[at].undone.push(step);
     }
+}
+
+fn position(name: &str) -> usize {
+    HOSTS.iter().position(|host| *host == name).unwrap()
 }

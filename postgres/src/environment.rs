@@ -1,0 +1,147 @@
+//! The environment of a server. An adopted one keeps the variables that its keeper lacks: an `archive_command` or an
+//! extension may need them. They are in a file of the data directory, so that each standby has them too.
+//!
+//! What must hold: that file acts only on processes of the cluster's owner, who can write it. No value is on a command
+//! line.
+
+use crate::instance::ServerInstance;
+use crate::owner::is_foreign;
+use crate::{hold, process};
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+use tokio::process::Command;
+
+/// The file, in the syntax of the shell.
+pub const FILE: &str = "pgtandem.environment";
+
+const HEADER: &str =
+    "# Variables that PostgreSQL had before its adoption. Those of the keeper override them.\n";
+/// Reads the file `$0`, puts the keeper's variables back, and runs the arguments.
+const WITH_FILE: &str = r#"keepers=$(export -p); set -a; . "$0"; set +a; joined=$PATH; eval "$keepers"; PATH=$joined; exec "$@""#;
+
+/// The variables that describe the session or the program that has started a server. `*` stands for any end.
+const OF_STARTER: &str = "_ COLORTERM DBUS_* DISPLAY HOME HOSTNAME INVOCATION_ID JOURNAL_STREAM KUBERNETES_* LISTEN_* \
+    LOGNAME LS_COLORS MAIL MEMORY_PRESSURE_* NOTIFY_SOCKET OLDPWD PATRONI* PGDATA PGLOCALEDIR PGPORT PGSYSCONFDIR PGTANDEM_* \
+    PG_GRANDPARENT_PID PG_OOM_ADJUST_* PWD RUNTIME_DIRECTORY SHELL SHLVL SSH_* SUDO_* SYSTEMD_* TERM TMUX* USER WATCHDOG_* XDG_*";
+
+/// The variables of a server, without those of its starter.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServerVariables(pub BTreeMap<String, OsString>);
+
+/// What becomes of the variables of an adopted server at its next start.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct VariableChanges {
+    /// Those for the file.
+    pub kept: ServerVariables,
+    /// The keeper has another value for these.
+    pub replaced: Vec<String>,
+    /// These would also act on replication, such as `PGPASSWORD`.
+    pub dropped: Vec<String>,
+}
+
+impl FromIterator<(OsString, OsString)> for ServerVariables {
+    fn from_iter<T: IntoIterator<Item = (OsString, OsString)>>(all: T) -> Self {
+        let named = all.into_iter().filter_map(|(name, value)| {
+            // An earlier keeper has added its library.
+            let is_hold = name == "LD_PRELOAD" && value.to_string_lossy().contains(hold::PREFIX);
+            let value = if is_hold { value.to_str()?.split_once(':')?.1.into() } else { value };
+            let name = name.into_string().ok().filter(|name| is_of_server(name))?;
+            (!is_hold || !value.is_empty()).then_some((name, value))
+        });
+        Self(named.collect())
+    }
+}
+
+impl ServerVariables {
+    /// Those with which a process was started, as the kernel has them.
+    pub fn of_process(pid: i32) -> std::io::Result<Self> {
+        Ok(process::variables(pid)?.into_iter().collect())
+    }
+
+    /// What a keeper with the variables `own` makes of these.
+    pub fn beside(&self, own: &Self) -> VariableChanges {
+        let mut changes = VariableChanges::default();
+        for (name, value) in &self.0 {
+            match own.0.get(name) {
+                _ if is_foreign(&name.into()) => changes.dropped.push(name.clone()),
+                Some(own) if name == "PATH" && has_directories(own, value) => {}
+                Some(own) if name != "PATH" => {
+                    changes.replaced.extend((own != value).then(|| name.clone()));
+                }
+                Some(_) | None => drop(changes.kept.0.insert(name.clone(), value.clone())),
+            }
+        }
+        changes
+    }
+
+    /// The content of [`FILE`].
+    pub fn render(&self) -> Vec<u8> {
+        let mut text = Vec::from(HEADER);
+        for (name, value) in &self.0 {
+            // No variable can contain the one byte that has no quoting.
+            let quoted = shlex::bytes::try_quote(value.as_bytes()).unwrap_or_default();
+            let end: &[u8] = if name == "PATH" { b":$PATH\n" } else { b"\n" };
+            text.extend([name.as_bytes(), b"=", &quoted, end].concat());
+        }
+        text
+    }
+}
+
+/// The command of a program that becomes the postmaster.
+pub(crate) fn server_command(instance: &ServerInstance, program: impl AsRef<OsStr>) -> Command {
+    let file = instance.data_dir.join(FILE);
+    if !file.exists() {
+        return instance.owner.session_command(program);
+    }
+    let mut command = instance.owner.session_command("/bin/sh");
+    command.args(["-c", WITH_FILE]).arg(file).arg(program);
+    command
+}
+
+fn is_of_server(name: &str) -> bool {
+    let is_name = name.starts_with(|c: char| !c.is_ascii_digit())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    let matches = |known: &str| {
+        known.strip_suffix('*').map_or(known == name, |start| name.starts_with(start))
+    };
+    is_name && !OF_STARTER.split_whitespace().any(matches)
+}
+
+fn has_directories(path: &OsStr, wanted: &OsStr) -> bool {
+    let known: Vec<_> = std::env::split_paths(path).collect();
+    std::env::split_paths(wanted).all(|dir| known.contains(&dir))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn variables(all: &[(&str, &str)]) -> ServerVariables {
+        all.iter().map(|(name, value)| (name.into(), value.into())).collect()
+    }
+
+    #[test]
+    fn a_server_gets_what_its_keeper_lacks() {
+        let text = "it's \"$HOME\"\n`id`";
+        let former = variables(&[
+            ("BUCKET", text),
+            ("KEY", "old"),
+            ("LANG", "de_DE"),
+            ("PATH", "/opt/bin"),
+            ("PGPASSWORD", "x"),
+            ("SSH_TTY", "x"),
+        ]);
+        let changes = former.beside(&variables(&[("LANG", "C"), ("PATH", "/usr/bin")]));
+        assert_eq!(changes.kept.0.keys().collect::<Vec<_>>(), ["BUCKET", "KEY", "PATH"]);
+        assert_eq!([changes.replaced, changes.dropped], [["LANG"], ["PGPASSWORD"]]);
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, changes.kept.render()).unwrap();
+        let mut shell = std::process::Command::new("/bin/sh");
+        shell.env_clear().envs([("KEY", "new"), ("PATH", "/usr/bin")]);
+        shell.args(["-c", WITH_FILE]).arg(file.path()).args(["printenv", "BUCKET", "KEY", "PATH"]);
+        let printed = String::from_utf8(shell.output().unwrap().stdout).unwrap();
+        assert_eq!(printed, format!("{text}\nnew\n/opt/bin:/usr/bin\n"));
+    }
+}
