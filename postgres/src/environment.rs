@@ -21,9 +21,9 @@ const HEADER: &str =
 const WITH_FILE: &str = r#"keepers=$(export -p); set -a; . "$0"; set +a; joined=$PATH; eval "$keepers"; PATH=$joined; exec "$@""#;
 
 /// The variables that describe the session or the program that has started a server. `*` stands for any end.
-const OF_STARTER: &str = "_ COLORTERM DBUS_* DISPLAY HOME HOSTNAME INVOCATION_ID JOURNAL_STREAM KUBERNETES_* LISTEN_* \
-    LOGNAME LS_COLORS MAIL MEMORY_PRESSURE_* NOTIFY_SOCKET OLDPWD PATRONI* PGDATA PGLOCALEDIR PGPORT PGSYSCONFDIR PGTANDEM_* \
-    PG_GRANDPARENT_PID PG_OOM_ADJUST_* PWD RUNTIME_DIRECTORY SHELL SHLVL SSH_* SUDO_* SYSTEMD_* TERM TMUX* USER WATCHDOG_* XDG_*";
+const OF_STARTER: &str = "_ BASH* COLORTERM DBUS_* DISPLAY EUID HOME HOSTNAME INVOCATION_ID JOURNAL_STREAM KUBERNETES_* LISTEN_* \
+    LOGNAME LS_COLORS MAIL MEMORY_PRESSURE_* NOTIFY_SOCKET OLDPWD PATRONI* PGDATA PGLOCALEDIR PGSYSCONFDIR PGTANDEM_* \
+    PG_GRANDPARENT_PID PG_OOM_ADJUST_* PPID PWD RUNTIME_DIRECTORY SHELL SHELLOPTS SHLVL SSH_* SUDO_* SYSTEMD_* TERM TMUX* UID USER WATCHDOG_* XDG_*";
 
 /// The variables of a server, without those of its starter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -91,12 +91,23 @@ impl ServerVariables {
 /// The command of a program that becomes the postmaster.
 pub(crate) fn server_command(instance: &ServerInstance, program: impl AsRef<OsStr>) -> Command {
     let file = instance.data_dir.join(FILE);
-    if !file.exists() {
-        return instance.owner.session_command(program);
+    let has_file = file.exists();
+    let first = if has_file { "/bin/sh".as_ref() } else { program.as_ref() };
+    let mut command = instance.owner.session_command(first);
+    if has_file {
+        command.args(["-c", WITH_FILE]).arg(file).arg(program);
     }
-    let mut command = instance.owner.session_command("/bin/sh");
-    command.args(["-c", WITH_FILE]).arg(file).arg(program);
+    // `pg_ctl` sets it too, and commands of the server rely on that.
+    command.env("PGDATA", instance.data_dir.path());
     command
+}
+
+/// Whether a server could start with the file, if there is one. The shell's message may show a value.
+pub async fn is_valid(instance: &ServerInstance) -> bool {
+    let file = instance.data_dir.join(FILE);
+    let mut shell = instance.owner.command("/bin/sh");
+    shell.arg("-n").arg(&file).kill_on_drop(true);
+    !file.exists() || !shell.output().await.is_ok_and(|output| output.status.code() == Some(2))
 }
 
 fn is_of_server(name: &str) -> bool {

@@ -89,7 +89,7 @@ pub enum LayoutError {
     #[error("{} is included too deeply: does it include itself?", .0.display())]
     TooDeep(PathBuf),
     /// The new files cannot be tried.
-    #[error("cannot try the new configuration in /tmp")]
+    #[error("cannot try the new configuration in a temporary directory")]
     Rehearsal(#[source] io::Error),
     /// A file cannot be written.
     #[error(transparent)]
@@ -114,6 +114,8 @@ pub struct ConfigLayout {
     combines_rules: bool,
     /// The settings on the command line of the last start.
     command_line: Vec<(String, String)>,
+    /// The variables that Debian gives the server at a start.
+    packaged_variables: ServerVariables,
     /// The names of the files and their new content.
     files: Vec<(&'static str, Vec<u8>)>,
     /// Lines that have to be removed.
@@ -142,8 +144,14 @@ pub fn own_certificate(dir: &DataDir) -> bool {
 }
 
 impl ConfigLayout {
-    /// Reads the files. Blocks on the disk.
+    /// Reads the files as the owner of the cluster, who gets their content. Blocks on the disk.
     pub fn of(dir: &DataDir) -> Result<Self, LayoutError> {
+        let owner = SystemUser::of(dir.path()).map_err(io::Error::other);
+        let read = owner.and_then(|owner| owner.with_permissions(|| Self::read(dir)));
+        read.map_err(unreadable(dir.path()))?
+    }
+
+    fn read(dir: &DataDir) -> Result<Self, LayoutError> {
         let mut started = StartOptions::of(dir);
         let found = started.find(dir);
         let (config, home) = found.ok_or_else(|| LayoutError::NoConfig(dir.path().into()))?;
@@ -178,6 +186,11 @@ impl ConfigLayout {
             conf.prevents_standbys |= auto.prevents_standbys;
         }
         let start = config.with_file_name("start.conf");
+        let variables = fs::read(config.with_file_name("environment")).unwrap_or_default();
+        let variables = String::from_utf8_lossy(&variables);
+        let variables = variables.lines().filter_map(config::setting).filter(|_| start.exists());
+        let packaged_variables =
+            variables.map(|(name, value)| (name.into(), value.into())).collect();
         let mut layout = Self {
             rules: conf.hba_file.unwrap_or_else(|| home.join("pg_hba.conf")),
             mappings: conf.ident_file.unwrap_or_else(|| home.join("pg_ident.conf")),
@@ -185,6 +198,7 @@ impl ConfigLayout {
             elsewhere,
             combines_rules: false,
             command_line: started.settings,
+            packaged_variables,
             files,
             taken_out: conf.taken_out,
             needs_restart: needs_restart || conf.prevents_standbys,
@@ -221,12 +235,7 @@ impl ConfigLayout {
     /// The variables of the running server with this process ID, and those that Debian gives it at a start. Blocks on the
     /// disk.
     pub fn variables(&self, pid: Option<i32>) -> Result<ServerVariables, LayoutError> {
-        let file = self.start.as_ref().map(|start| start.with_file_name("environment"));
-        let text = file.and_then(|file| fs::read(file).ok()).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        let lines = text.lines().filter_map(config::setting);
-        let mut all: ServerVariables =
-            lines.map(|(name, value)| (name.into(), value.into())).collect();
+        let mut all = self.packaged_variables.clone();
         if let Some(pid) = pid {
             let path = PathBuf::from(format!("/proc/{pid}/environ"));
             all.0.extend(ServerVariables::of_process(pid).map_err(unreadable(&path))?.0);

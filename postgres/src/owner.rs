@@ -6,6 +6,7 @@
 //! sets the groups, since the standard library can only clear them. Without `setpriv`, the owner itself must have
 //! permission to read the key.
 
+use rustix::process::{Gid, Uid};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -126,6 +127,26 @@ impl SystemUser {
         }
         command.env("HOME", &self.home);
         command
+    }
+
+    /// Works on files with the permissions of this user, who may have named them or replaced them by links. Blocks.
+    pub fn with_permissions<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+        if !self.must_switch() {
+            return Ok(work());
+        }
+        let listed = std::process::Command::new("id").args(["-G", &self.name]).output()?.stdout;
+        let listed = String::from_utf8_lossy(&listed);
+        let groups: Vec<_> =
+            listed.split_whitespace().flat_map(str::parse).map(Gid::from_raw).collect();
+        let as_user = || {
+            // These calls change only this thread, which ends afterwards.
+            rustix::thread::set_thread_groups(&groups)?;
+            rustix::thread::set_thread_gid(Gid::from_raw(self.gid))?;
+            rustix::thread::set_thread_uid(Uid::from_raw(self.uid))?;
+            Ok(work())
+        };
+        let ended = std::thread::scope(|scope| scope.spawn(as_user).join());
+        ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     /// Makes this user the owner of a file or directory, if that is necessary and permitted.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// The query, for a superuser. Its one value is hexadecimal, since files may have any encoding. A look at the files
 /// marks the parameters that wait for a restart, so that comes first.
 pub const QUERY: &str = "\
-    SELECT encode(convert_to(json_build_object( \
+    SELECT encode(textsend(json_build_object( \
         'written', (SELECT coalesce(json_object_agg(lower(name), setting ORDER BY seqno), '{}') \
             FROM pg_file_settings WHERE name IS NOT NULL), \
         'parameters', (SELECT json_object_agg(lower(name), json_build_object( \
@@ -14,12 +14,12 @@ pub const QUERY: &str = "\
             FROM pg_settings WHERE context <> 'internal'), \
         'rules', (SELECT coalesce(json_agg(json_build_object( \
                 'text', concat_ws(' ', type, array_to_string(database, ','), array_to_string(user_name, ','), address, auth_method), \
-                'details', concat_ws(' ', database, user_name, netmask, options), \
-                'error', CASE WHEN type IS NULL THEN 'line ' || line_number || ': ' || coalesce(error, 'invalid rule') END)), '[]') \
+                'details', sha256(textsend(concat_ws(' ', database, user_name, netmask, options))), \
+                'error', CASE WHEN type IS NULL THEN 'line ' || line_number || ': ' || split_part(coalesce(error, 'invalid rule'), ': ', 1) END)), '[]') \
             FROM pg_hba_file_rules), \
         'mappings', (SELECT coalesce(json_agg(ARRAY[map_name, sys_name, pg_username]::text), '[]') \
-            FROM pg_ident_file_mappings) \
-    )::text, current_setting('server_encoding')), 'hex')";
+            FROM pg_ident_file_mappings WHERE (SELECT size FROM pg_stat_file(current_setting('ident_file'), true)) IS NOT NULL) \
+    )::text), 'hex')";
 
 /// The answer to [`QUERY`]. Names are in lower case.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -70,6 +70,7 @@ pub enum ParameterSource {
 pub struct AccessRule {
     /// The rule without its options, which may have a password.
     pub text: String,
+    /// A hash of the rest.
     details: String,
     /// Why PostgreSQL cannot use it.
     pub error: Option<String>,

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 pub use stored::EarlierRecord;
 
 const FILE: &str = "etc/pgtandem/applied.json";
+const LONGEST_TRIAL: std::time::Duration = std::time::Duration::from_hours(1);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -61,6 +62,14 @@ impl AppliedRecord {
         std::fs::create_dir_all(postgres::durable::parent(&path))
             .and_then(|()| crate::user_file::replace(&path, &text, 0o600))
             .map_err(|error| unusable(format!("cannot write {}: {error}", path.display())))
+    }
+
+    /// Forgets the former files that an interrupted run has left long ago. A failure now has another cause.
+    pub fn end_old_trials(&mut self) {
+        let written = Path::new("/").join(FILE).metadata().and_then(|file| file.modified());
+        if written.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > LONGEST_TRIAL)) {
+            self.former_files.retain(|service, _| self.outdated.contains(service));
+        }
     }
 
     /// Records that a service is about to start with its newest file.

@@ -76,6 +76,7 @@ impl ApplyOptions {
         };
         if self.root.is_none() {
             services::check_host()?;
+            record.end_old_trials();
             done.services = plan.services();
             let notes =
                 rounds::run(&mut ApplyTask::new(self, &file, &plan, record, &mut done)?).await?;

@@ -16,6 +16,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::NamedTempFile;
 
+/// The `PATH` of a unit of systemd.
+const UNIT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Where packages keep their clusters, two levels further down.
 const PACKAGED: [&str; 2] = ["/var/lib/postgresql", "/var/lib/pgsql"];
 /// Objects of users have this number or a higher one (`FirstNormalObjectId`).
@@ -126,6 +128,15 @@ pub fn check_data(
     replaced: &[&str],
 ) -> Result<KeeperFindings, CommandFailure> {
     let mut check = Command::new(KEEPER);
+    // The keeper compares the variables of the server with its own, so it gets those that its unit will have.
+    check
+        .env_clear()
+        .env("PATH", UNIT_PATH)
+        .envs(std::env::var_os("LANG").map(|lang| ("LANG", lang)));
+    let host =
+        options.members().into_iter().find(|(name, _)| name == node).map_or("", |(_, host)| host);
+    let variables = options.table_on(OptionTable::Environment, host);
+    check.envs(variables.iter().filter_map(|(name, values)| Some((name, values.last()?))));
     check.args(["check", "--json", "--pgdata"]).arg(options.pgdata_of(node));
     if let Some(dir) = options.bin_dir_of(node) {
         check.arg("--bin-dir").arg(dir);

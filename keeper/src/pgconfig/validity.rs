@@ -10,6 +10,7 @@ use crate::member::LocalMember;
 use crate::server::LocalServer;
 use fsm::Millis;
 use fsm::node::access::ClientAccess;
+use postgres::environment;
 use postgres::programs::PostgresProgram;
 use postgres::session::SessionError;
 use postgres::session::overview::{ServerOverview, ServerRole};
@@ -85,6 +86,12 @@ impl ServerConfiguration {
         let features = session.features().await?;
         let end_command = session.current_setting("recovery_end_command").await?;
         failed.extend(check_promotion(server.instance(), &end_command).await);
+        if !environment::is_valid(server.instance()).await {
+            failed.push(ReadyCondition::Start.fails(format!(
+                "PostgreSQL would not start: correct the line that `sh -n {}` names",
+                dir.join(environment::FILE).display()
+            )));
+        }
         disk(|| {
             if std::fs::canonicalize(&rules).ok() != own_rules.canonicalize().ok() {
                 failed.push(ReadyCondition::AccessRules.fails(format!(

@@ -219,9 +219,30 @@ impl AdoptionFindings {
             ));
         }
         if self.hindrances.is_empty() {
-            self.rehearse(instance, &layout, ask_server(config, instance).await.as_ref()).await;
+            let running = self.ask_server(config, instance).await;
+            self.rehearse(instance, &layout, running.as_ref()).await;
         }
         self.configuration = Some(layout.config);
+    }
+
+    /// `None` if the server is stopped or does not answer, as a standby that admits no superuser.
+    async fn ask_server(
+        &mut self,
+        config: &KeeperConfig,
+        instance: &ServerInstance,
+    ) -> Option<ServerProfile> {
+        let server = Postmaster::adopt(instance).await.ok()??;
+        match superuser::run(server.instance(), &config.superuser, "template1", profile::QUERY)
+            .await
+        {
+            Ok(answer) => ServerProfile::parse(&answer),
+            Err(why) => {
+                self.differences.push(format!(
+                    "compare only the files, since the server does not answer: {why}"
+                ));
+                None
+            }
+        }
     }
 
     /// Prints the findings. The exit code says whether the adoption is possible.
@@ -253,11 +274,4 @@ impl AdoptionFindings {
         text += &list("to fix first; nothing is changed until then:", &self.hindrances);
         text
     }
-}
-
-/// `None` if the server is stopped, or is a standby that admits no superuser.
-async fn ask_server(config: &KeeperConfig, instance: &ServerInstance) -> Option<ServerProfile> {
-    let server = Postmaster::adopt(instance).await.ok()??;
-    let answer = superuser::run(server.instance(), &config.superuser, "template1", profile::QUERY);
-    ServerProfile::parse(&answer.await.ok()?)
 }

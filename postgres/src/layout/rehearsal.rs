@@ -7,7 +7,7 @@ use crate::datadir::DataDir;
 use crate::instance::{INITDB_LIMIT, SINGLE_USER_SETTINGS, ServerInstance};
 use crate::profile::{self, ParameterSource, ServerProfile};
 use crate::programs::PostgresProgram;
-use crate::{durable, run};
+use crate::run;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -75,15 +75,17 @@ impl ConfigLayout {
         running: Option<&ServerProfile>,
         is_compared: impl Fn(&str) -> bool,
     ) -> Result<Vec<ConfigDifference>, LayoutError> {
-        let place = RehearsalDir::new(self, instance)?;
+        let place = (!self.is_complete()).then(|| RehearsalDir::new(self, instance)).transpose()?;
         let mut all = Vec::new();
-        if !self.is_complete() && (running.is_none() || self.combines_rules) {
-            all = self.compare_files(&place).await?;
+        if let Some(place) = place.as_ref().filter(|_| running.is_none() || self.combines_rules) {
+            all = self.compare_files(place).await?;
         }
         if let Some(running) = running {
+            let own = instance.data_dir.join("postgresql.conf");
+            let config = place.as_ref().and_then(|place| place.new_files.first()).unwrap_or(&own);
             let errors = running.rules.iter().filter_map(|rule| rule.error.clone());
             all.extend(errors.map(ConfigDifference::InvalidRule));
-            all.extend(self.compare_in_force(&place, running, &is_compared).await?);
+            all.extend(self.compare_in_force(instance, config, running, &is_compared).await?);
         }
         all.retain(|difference| match difference {
             ConfigDifference::Parameter { name, before, .. } => {
@@ -130,7 +132,8 @@ impl ConfigLayout {
     /// The values of extensions are compared as they are written, since `postgres -C` loads no library.
     async fn compare_in_force(
         &self,
-        place: &RehearsalDir<'_>,
+        instance: &ServerInstance,
+        config: &Path,
         running: &ServerProfile,
         is_compared: impl Fn(&str) -> bool,
     ) -> Result<Vec<ConfigDifference>, LayoutError> {
@@ -161,11 +164,10 @@ impl ConfigLayout {
             let stays = self.is_complete() && running.written.get(*name) == Some(*value);
             is_compared(name) && !stays
         });
-        let [config, ..] = &place.new_files;
         let mut comparisons = Vec::new();
         for (name, before, cause) in present {
             comparisons.push(async move {
-                let after = place.instance.configured_by(config, name).await?;
+                let after = instance.configured_by(config, name).await?;
                 let (name, before) = (name.clone(), before.trim().to_owned());
                 let differs = before != after;
                 Ok(differs.then_some(ConfigDifference::Parameter { name, before, after, cause }))
@@ -179,18 +181,22 @@ impl ConfigLayout {
 
 impl<'a> RehearsalDir<'a> {
     fn new(layout: &ConfigLayout, instance: &'a ServerInstance) -> Result<Self, LayoutError> {
-        // The owner of the cluster may have no access to root's `TMPDIR`.
-        let dir = tempfile::tempdir_in("/tmp").map_err(LayoutError::Rehearsal)?;
+        let create = || {
+            // The owner of the cluster may have no access to root's `TMPDIR`, and a container may have no `/tmp`.
+            let dir = tempfile::tempdir_in("/tmp")
+                .or_else(|_| tempfile::tempdir_in(&instance.socket_dir))?;
+            layout
+                .files
+                .iter()
+                .try_for_each(|(name, text)| fs::write(dir.path().join(name), text))?;
+            Ok(dir)
+        };
+        let dir = as_owner(instance, create)?;
         let names = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf", AUTO];
         let new_files = names.map(|name| match layout.names().find(|new| *new == name) {
             Some(_) => dir.path().join(name),
             None => instance.data_dir.join(name),
         });
-        for (name, text) in &layout.files {
-            durable::write(&dir.path().join(name), text, 0o600, &instance.owner)?;
-        }
-        let given = instance.owner.chown(dir.path());
-        given.map_err(|error| LayoutError::Rehearsal(io::Error::other(error)))?;
         Ok(Self { instance, dir, new_files })
     }
 
@@ -202,7 +208,9 @@ impl<'a> RehearsalDir<'a> {
     async fn read(&self, files: &[PathBuf; 4]) -> Result<ServerProfile, LayoutError> {
         let [config, rules, mappings, auto] = files;
         let (cluster, answer) = (self.cluster(), self.dir.path().join("answer"));
-        cluster.write(AUTO, &fs::read(auto).unwrap_or_default(), &self.instance.owner)?;
+        as_owner(self.instance, || {
+            fs::write(cluster.join(AUTO), fs::read(auto).unwrap_or_default())
+        })?;
         let mut server = run::command(self.instance, PostgresProgram::Postgres);
         server.args(["--single", "-D"]).arg(cluster.path());
         let places: [(&str, &Path); 4] = [
@@ -217,10 +225,17 @@ impl<'a> RehearsalDir<'a> {
         server.args(["--exit_on_error=on", "postgres"]);
         let sql = format!("COPY ({}) TO '{}'\n", profile::QUERY, answer.display());
         run::run(server, PostgresProgram::Postgres, &sql, INITDB_LIMIT).await?;
-        let answer = fs::read_to_string(answer).map_err(LayoutError::Rehearsal)?;
+        let answer = as_owner(self.instance, || fs::read_to_string(answer))?;
         ServerProfile::parse(&answer)
             .ok_or_else(|| LayoutError::Rehearsal(io::ErrorKind::InvalidData.into()))
     }
+}
+
+fn as_owner<T: Send>(
+    instance: &ServerInstance,
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> Result<T, LayoutError> {
+    instance.owner.with_permissions(work).flatten().map_err(LayoutError::Rehearsal)
 }
 
 fn first_difference<'a, T: PartialEq>(before: &'a [T], after: &'a [T]) -> Option<&'a T> {

@@ -320,6 +320,7 @@ impl<'a> ApplyTask<'a> {
         // A dropped keeper and a removed monitor exit with an error.
         drop(services::systemctl(&["reset-failed", unit.name()]));
         self.record.services.remove(&unit);
+        self.record.former_files.remove(&unit);
         Ok(())
     }
 

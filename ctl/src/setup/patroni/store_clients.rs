@@ -8,6 +8,7 @@ use crate::setup::cluster_file::ClusterOptions;
 use procfs::net::{TcpNetEntry, TcpState};
 use procfs::process::{FDTarget, Process};
 use serde_json::Value;
+use shared::host::HostAndPort;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::thread::{self, JoinHandle};
@@ -67,7 +68,10 @@ impl StoreClients {
     /// The kernel lists a closed connection for another minute, but without its program.
     fn add(&mut self, socket: &TcpNetEntry, ports: &BTreeSet<u16>) {
         let peer = socket.remote_address.ip().to_canonical();
-        if ports.contains(&socket.local_address.port()) && socket.state != TcpState::Listen {
+        if socket.state == TcpState::Listen {
+            return;
+        }
+        if ports.contains(&socket.local_address.port()) {
             self.hosts.extend((!program::interfaces::is_own(peer)).then_some(peer));
         } else if ports.contains(&socket.remote_address.port())
             && socket.inode != 0
@@ -82,10 +86,13 @@ impl StoreClients {
 fn ports(config: &Value) -> BTreeSet<u16> {
     let mut all = BTreeSet::new();
     for (store, usual) in STORES.iter().filter_map(|(key, port)| Some((config.get(key)?, *port))) {
-        let places = ["host", "hosts", "url"].map(|key| store.get(key).map_or_default(plain));
-        let ends = places.iter().flat_map(|place| place.split(':').skip(1));
-        let digits = ends.filter_map(|end| end.split(|c: char| !c.is_ascii_digit()).next());
-        all.extend(digits.filter_map(|port| port.parse().ok()).chain([usual]));
+        let places =
+            ["host", "hosts", "url"].map(|key| store.get(key).map_or_default(plain)).join(",");
+        let port = |place: &str| {
+            HostAndPort::split(place.rsplit("//").next()?.trim_end_matches('/'))?.port
+        };
+        // A list is in JSON.
+        all.extend(places.split([',', '"', ' ']).filter_map(port).chain([usual]));
     }
     all
 }
@@ -113,7 +120,7 @@ mod tests {
     fn a_program_that_polls_is_seen() {
         let store = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = store.local_addr().unwrap().port();
-        let config = serde_json::json!({ "etcd3": { "hosts": [format!("127.0.0.1:{port}")] } });
+        let config = serde_json::json!({ "etcd3": { "hosts": [format!("127.0.0.1:{port}"), "[fd00:0:1::5]:2379"] } });
         assert_eq!(ports(&config), [port, 2379].into());
         let script = format!(
             "for i in {{1..50}}; do sleep 0.2 3<>/dev/tcp/127.0.0.1/{port}; sleep 0.3; done"

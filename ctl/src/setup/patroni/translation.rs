@@ -163,7 +163,9 @@ impl PatroniCluster {
         }
         // The operator's own values come first.
         let given = std::mem::take(&mut options.nodes);
-        tagged.iter().for_each(|value| options.set_node_value(value));
+        for value in &tagged {
+            options.set_node_value(value);
+        }
         for (name, own) in given {
             let table = options.nodes.entry(name).or_default();
             own.of_keeper().iter().for_each(|(key, value)| table.set(key, value));
@@ -267,7 +269,7 @@ impl PatroniCluster {
                     options.parameters.insert(name, value);
                 }
                 Err(why) => {
-                    summary.not_carried.push(format!("{why}; postgresql.conf stays as it is"))
+                    summary.not_carried.push(format!("{why}; postgresql.conf stays as it is"));
                 }
             }
         }

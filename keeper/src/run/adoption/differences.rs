@@ -12,6 +12,14 @@ use postgres::layout::{self, ConfigDifference, ConfigLayout, DifferenceCause};
 use postgres::profile::{ParameterSource, ServerProfile};
 use program::causes::in_full;
 
+/// The parameters with commands that the server still runs after its adoption.
+const COMMANDS: [&str; 4] = [
+    "archive_command",
+    "archive_cleanup_command",
+    "recovery_end_command",
+    "ssl_passphrase_command",
+];
+
 impl AdoptionFindings {
     /// `running` is `None` if the server is stopped or does not answer.
     pub(super) async fn rehearse(
@@ -42,7 +50,7 @@ impl AdoptionFindings {
         }
         match disk(|| layout.variables(self.pid)) {
             Ok(variables) => {
-                let commands = ["archive_command", "restore_command"].map(value_of);
+                let commands = COMMANDS.map(value_of);
                 let changes = variables.beside(&std::env::vars_os().collect());
                 self.judge_variables(&changes, &commands.into_iter().flatten().collect::<String>());
             }
@@ -97,6 +105,7 @@ impl AdoptionFindings {
                 self.differences.push(format!("{effect} the variables {}", names.join(", ")));
             }
         }
+        let commands = commands.replace("${", "$");
         for name in changes.dropped.iter().filter(|name| commands.contains(&format!("${name}"))) {
             self.hindrances.push(format!(
                 "a command of the server uses {name}, which would also act on replication: write its value into that command"

@@ -95,6 +95,7 @@ fn lay_out(node: &ClusterNode, random: &mut StdRng) -> Result<()> {
 
 async fn observe(node: &ClusterNode) -> Result<Vec<String>> {
     let environment = fs::read_to_string(format!("/proc/{}/environ", node.postmaster()?))?;
+    ensure!(environment.contains(&format!("PGDATA={}\0", node.pgdata().display())));
     let own = environment.split('\0').filter(|entry| entry.starts_with("APP_"));
     let mut variables: Vec<_> = own.map(str::to_owned).collect();
     variables.sort();
@@ -138,7 +139,7 @@ async fn drawn_ones_outlast_a_restart_a_clone_and_a_switchover() -> Result<()> {
 async fn a_difference_is_announced_or_stops_the_adoption() -> Result<()> {
     let cluster = TestCluster::builder().nodes(1).starting(&[]).start().await?;
     let node = cluster.node("node1")?;
-    node.init_by_hand("archive_command = 'push $PGHOST'")?;
+    node.init_by_hand("archive_command = 'push ${PGHOST}'")?;
     node.start_by_hand_with("", &[("PGHOST", "/run")])?;
     add(&node.pgdata().join("postgresql.conf"), "work_mem = 9MB\nmax_connections = 77")?;
     let (code, found) = check(node).await?;
@@ -154,6 +155,12 @@ async fn a_difference_is_announced_or_stops_the_adoption() -> Result<()> {
     symlink(node.dir().join("rules"), node.pgdata().join("pg_hba.conf"))?;
     let (code, found) = check(node).await?;
     ensure!(code == 2 && found["hindrances"].to_string().contains("line 2"), "{found}");
+
+    // The keeper runs as root, and must not give the owner of the cluster a file of root's.
+    let private = tempfile::NamedTempFile::new()?;
+    fs::write(node.dir().join("rules"), format!("local all @{} trust", private.path().display()))?;
+    let (code, found) = check(node).await?;
+    ensure!(code == 2 && found["hindrances"].to_string().contains("denied"), "{found}");
     cluster.pass()
 }
 
