@@ -62,7 +62,7 @@ fn lay_out(node: &ClusterNode, random: &mut StdRng) -> Result<()> {
     let (outside, near) = (directory(node.dir().join("more"))?, directory(home.join("conf.d"))?);
     let mut files = vec![home.join("postgresql.conf")];
     for (directive, file) in [
-        ("include_dir conf.d".to_owned(), near.join("a.conf")),
+        ("include_dir 'conf.d'".to_owned(), near.join("a.conf")),
         (format!("include_dir '{}'", outside.display()), outside.join("b.conf")),
         ("include_if_exists 'conf.d/own'".to_owned(), near.join("own")),
     ] {
@@ -173,7 +173,7 @@ async fn a_restarted_server_is_compared_with_the_adopted_one() -> Result<()> {
     // A keeper from the same shell has the variable too, and the next one does not.
     let mut keeper = tokio::process::Command::from(node.keeper_command()?);
     let mut keeper = keeper.env("APP_KEY", "a").kill_on_drop(true).spawn()?;
-    cluster.settled().await?;
+    cluster.wait_until("a primary", |status| status.writable).await?;
     keeper.kill().await?;
     node.start_keeper()?;
     cluster.settled().await?;
