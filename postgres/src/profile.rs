@@ -17,6 +17,8 @@ pub const QUERY: &str = "\
                 'details', sha256(textsend(concat_ws(' ', database, user_name, netmask, options))), \
                 'error', CASE WHEN type IS NULL THEN 'line ' || line_number || ': ' || split_part(coalesce(error, 'invalid rule'), ': ', 1) END)), '[]') \
             FROM pg_hba_file_rules), \
+        'are_rules_edited', coalesce((SELECT modification > pg_conf_load_time() \
+            FROM pg_stat_file(current_setting('hba_file'), true)), false), \
         'mappings', (SELECT coalesce(json_agg(ARRAY[map_name, sys_name, pg_username]::text), '[]') \
             FROM pg_ident_file_mappings WHERE (SELECT size FROM pg_stat_file(current_setting('ident_file'), true)) IS NOT NULL) \
     )::text), 'hex')";
@@ -30,6 +32,8 @@ pub struct ServerProfile {
     pub parameters: BTreeMap<String, ParameterInForce>,
     /// The access rules in the files, in order.
     pub rules: Vec<AccessRule>,
+    /// `pg_hba.conf` has changed since the last reload. No view has the rules that are in force.
+    pub are_rules_edited: bool,
     /// The lines of `pg_ident.conf`.
     pub mappings: Vec<String>,
 }

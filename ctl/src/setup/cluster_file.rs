@@ -172,6 +172,11 @@ impl ClusterOptions {
             );
         }
         let (port, rest_port) = self.ports();
+        if has_twice([0, port, MONITOR_PORT, rest_port]) {
+            return Err(format!(
+                "port and rest-port must differ from each other, from 0 and from {MONITOR_PORT}"
+            ));
+        }
         let balancer = self.balancer.iter().flat_map(|it| [it.port, it.port.wrapping_add(1)]);
         if has_twice(balancer.chain([0, port, MONITOR_PORT, rest_port])) {
             return Err(format!(
@@ -196,6 +201,13 @@ impl ClusterOptions {
             .is_some_and(|ip| self.all_hosts().contains(ip.address.to_string().as_str()))
         {
             return Err("virtual-ip is the address of a host: choose a free one".to_owned());
+        }
+        let is_name =
+            |monitor: &&&str| self.host_named(monitor).is_some_and(|host| host != **monitor);
+        if let Some(name) =
+            monitors.iter().find(|monitor| self.node_on(monitor).is_none() && is_name(monitor))
+        {
+            return Err(format!("monitors has the name of the node {name}: write its host"));
         }
         if has_twice(members.iter().map(|it| &it.0)) {
             return Err("two hosts have the same name: write each as NAME=HOST".to_owned());

@@ -131,7 +131,7 @@ pub fn checked_node_value(place: &str, value: &str) -> Result<NodeValue, String>
             let settings = NodeKey::ALL.iter().filter(|key| default_of(**key).is_some());
             let known: Vec<_> = settings.map(|key| key.as_str()).chain(OF_KEEPER).collect();
             return Err(format!(
-                "a node has no {key}; there are {}; other options of its keeper go into [keeper.{node}]",
+                "a node has no {key}; there are {}; parameters go into [nodes.{node}.parameters], and other options of its keeper into [keeper.{node}]",
                 known.join(", ")
             ));
         }

@@ -32,6 +32,12 @@ impl AdoptionFindings {
             Ok(all) => all.into_iter().for_each(|difference| self.judge(difference)),
             Err(error) => self.hindrances.push(in_full(&error)),
         }
+        if running.is_some_and(|server| server.are_rules_edited) {
+            self.hindrances.push(format!(
+                "{} was edited after the last reload, and the adoption would put that in force: review it, and reload PostgreSQL",
+                layout.rules.display()
+            ));
+        }
         for (name, value) in FIXED {
             let present = running.and_then(|server| server.parameters.get(*name));
             if let Some(present) = present.filter(|present| present.value != *value) {

@@ -142,10 +142,16 @@ async fn a_difference_is_announced_or_stops_the_adoption() -> Result<()> {
     node.init_by_hand("archive_command = 'push ${PGHOST}'")?;
     node.start_by_hand_with("", &[("PGHOST", "/run")])?;
     add(&node.pgdata().join("postgresql.conf"), "work_mem = 9MB\nmax_connections = 77")?;
+    // PostgreSQL shows the time of a file in whole seconds.
+    let later = std::time::SystemTime::now() + std::time::Duration::from_secs(1);
+    fs::File::open(node.pgdata().join("pg_hba.conf"))?.set_modified(later)?;
     let (code, found) = check(node).await?;
     let [changes, hindrances] = ["changes", "hindrances"].map(|key| found[key].to_string());
     ensure!(code == 2 && hindrances.contains("work_mem from '4096' to '9216'"), "{found}");
-    ensure!(hindrances.contains("uses PGHOST"), "{found}");
+    ensure!(
+        hindrances.contains("uses PGHOST") && hindrances.contains("was edited after"),
+        "{found}"
+    );
     ensure!(changes.contains("max_connections from '100' to '77' at the next restart"), "{found}");
     ensure!(changes.contains("wal_log_hints from 'off' to 'on'"), "{found}");
 
