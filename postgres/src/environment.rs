@@ -5,7 +5,7 @@
 //! line.
 
 use crate::instance::ServerInstance;
-use crate::owner::is_foreign;
+use crate::owner::{SystemUser, is_foreign};
 use crate::{hold, process};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -17,11 +17,11 @@ pub const FILE: &str = "pgtandem.environment";
 
 const HEADER: &str =
     "# Variables that PostgreSQL had before its adoption. Those of the keeper override them.\n";
-/// Reads the file `$0`, puts the keeper's variables back, and runs the arguments.
-const WITH_FILE: &str = r#"keepers=$(export -p); set -a; . "$0"; set +a; joined=$PATH; eval "$keepers"; PATH=$joined; exec "$@""#;
+/// Reads the file `$0`, puts the keeper's variables back except `PATH` and `HOME`, and runs the arguments.
+const WITH_FILE: &str = r#"keepers=$(export -p); set -a; . "$0"; set +a; joined=$PATH former=$HOME; eval "$keepers"; PATH=$joined HOME=$former; exec "$@""#;
 
 /// The variables that describe the session or the program that has started a server. `*` stands for any end.
-const OF_STARTER: &str = "_ BASH* COLORTERM DBUS_* DISPLAY EUID HOME HOSTNAME INVOCATION_ID JOURNAL_STREAM KUBERNETES_* LISTEN_* \
+const OF_STARTER: &str = "_ BASH* COLORTERM DBUS_* DISPLAY EUID HOSTNAME INVOCATION_ID JOURNAL_STREAM KUBERNETES_* LISTEN_* \
     LOGNAME LS_COLORS MAIL MEMORY_PRESSURE_* NOTIFY_SOCKET OLDPWD PATRONI* PGDATA PGLOCALEDIR PGSYSCONFDIR PGTANDEM_* \
     PG_GRANDPARENT_PID PG_OOM_ADJUST_* PPID PWD RUNTIME_DIRECTORY SHELL SHELLOPTS SHLVL SSH_* SUDO_* SYSTEMD_* TERM TMUX* UID USER WATCHDOG_* XDG_*";
 
@@ -59,6 +59,11 @@ impl ServerVariables {
         Ok(process::variables(pid)?.into_iter().collect())
     }
 
+    /// Those that this keeper gives a server.
+    pub fn of_keeper(owner: &SystemUser) -> Self {
+        std::env::vars_os().chain([("HOME".into(), owner.home.clone().into())]).collect()
+    }
+
     /// What a keeper with the variables `own` makes of these.
     pub fn beside(&self, own: &Self) -> VariableChanges {
         let mut changes = VariableChanges::default();
@@ -66,8 +71,9 @@ impl ServerVariables {
             match own.0.get(name) {
                 _ if is_foreign(&name.into()) => changes.dropped.push(name.clone()),
                 Some(own) if name == "PATH" && has_directories(own, value) => {}
-                Some(own) if name != "PATH" => {
-                    changes.replaced.extend((own != value).then(|| name.clone()));
+                Some(own) if own == value => {}
+                Some(_) if name != "PATH" && name != "HOME" => {
+                    changes.replaced.push(name.clone());
                 }
                 Some(_) | None => drop(changes.kept.0.insert(name.clone(), value.clone())),
             }
@@ -97,8 +103,9 @@ pub(crate) fn server_command(instance: &ServerInstance, program: impl AsRef<OsSt
     if has_file {
         command.args(["-c", WITH_FILE]).arg(file).arg(program);
     }
-    // `pg_ctl` sets it too, and commands of the server rely on that.
+    // `pg_ctl` and a login set these too, and commands of the server rely on that.
     command.env("PGDATA", instance.data_dir.path());
+    command.env("USER", &instance.owner.name).env("LOGNAME", &instance.owner.name);
     command
 }
 
@@ -110,7 +117,23 @@ pub async fn is_valid(instance: &ServerInstance) -> bool {
     !file.exists() || !shell.output().await.is_ok_and(|output| output.status.code() == Some(2))
 }
 
-fn is_of_server(name: &str) -> bool {
+/// The variables in capitals that a shell command reads, does not set, and has no default for. Those that each server has
+/// are left out.
+pub fn needed_by(command: &str) -> Vec<&str> {
+    let uses = command.split('$').skip(1).map(|rest| rest.trim_start_matches('{'));
+    let names = uses.filter_map(|rest| {
+        let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let (name, after) = rest.split_at(end.unwrap_or(rest.len()));
+        let is_capital = name.starts_with(char::is_uppercase) && name == name.to_uppercase();
+        let is_set = after.starts_with(":-") || command.contains(&format!("{name}="));
+        let is_given = ["LOGNAME", "PGDATA", "PWD", "RANDOM", "USER"].contains(&name);
+        (is_capital && !is_set && !is_given).then_some(name)
+    });
+    names.collect()
+}
+
+/// Whether [`ServerVariables`] can have this name.
+pub fn is_of_server(name: &str) -> bool {
     let is_name = name.starts_with(|c: char| !c.is_ascii_digit())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let matches = |known: &str| {
@@ -133,10 +156,17 @@ mod tests {
     }
 
     #[test]
+    fn a_command_needs_the_variables_that_it_only_reads() {
+        let command = "N=1; cp $PGDATA/%p ${BUCKET}/$N/${DAY:-x}/$name/$KEY_2 | awk '{print $1}'";
+        assert_eq!(needed_by(command), ["BUCKET", "KEY_2"]);
+    }
+
+    #[test]
     fn a_server_gets_what_its_keeper_lacks() {
         let text = "it's \"$HOME\"\n`id`";
         let former = variables(&[
             ("BUCKET", text),
+            ("HOME", "/srv"),
             ("KEY", "old"),
             ("LANG", "de_DE"),
             ("PATH", "/opt/bin"),
@@ -144,15 +174,18 @@ mod tests {
             ("SSH_TTY", "x"),
         ]);
         let changes = former.beside(&variables(&[("LANG", "C"), ("PATH", "/usr/bin")]));
-        assert_eq!(changes.kept.0.keys().collect::<Vec<_>>(), ["BUCKET", "KEY", "PATH"]);
+        assert_eq!(changes.kept.0.keys().collect::<Vec<_>>(), ["BUCKET", "HOME", "KEY", "PATH"]);
         assert_eq!([changes.replaced, changes.dropped], [["LANG"], ["PGPASSWORD"]]);
 
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, changes.kept.render()).unwrap();
         let mut shell = std::process::Command::new("/bin/sh");
-        shell.env_clear().envs([("KEY", "new"), ("PATH", "/usr/bin")]);
-        shell.args(["-c", WITH_FILE]).arg(file.path()).args(["printenv", "BUCKET", "KEY", "PATH"]);
+        shell.env_clear().envs([("HOME", "/"), ("KEY", "new"), ("PATH", "/usr/bin")]);
+        shell
+            .args(["-c", WITH_FILE])
+            .arg(file.path())
+            .args(["printenv", "BUCKET", "HOME", "KEY", "PATH"]);
         let printed = String::from_utf8(shell.output().unwrap().stdout).unwrap();
-        assert_eq!(printed, format!("{text}\nnew\n/opt/bin:/usr/bin\n"));
+        assert_eq!(printed, format!("{text}\n/srv\nnew\n/opt/bin:/usr/bin\n"));
     }
 }

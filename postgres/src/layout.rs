@@ -234,12 +234,19 @@ impl ConfigLayout {
 
     /// The variables of the running server with this process ID, and those that Debian gives it at a start. Blocks on the
     /// disk.
-    pub fn variables(&self, pid: Option<i32>) -> Result<ServerVariables, LayoutError> {
+    pub fn variables(
+        &self,
+        pid: Option<i32>,
+        owner: &SystemUser,
+    ) -> Result<ServerVariables, LayoutError> {
         let mut all = self.packaged_variables.clone();
         if let Some(pid) = pid {
             let path = PathBuf::from(format!("/proc/{pid}/environ"));
             all.0.extend(ServerVariables::of_process(pid).map_err(unreadable(&path))?.0);
         }
+        // `su` may have left root's home, whose certificates libpq cannot read.
+        let is_own = |home: &Path| SystemUser::of(home).is_ok_and(|user| user.uid == owner.uid);
+        all.0.retain(|name, value| name != "HOME" || is_own(Path::new(value)));
         Ok(all)
     }
 

@@ -35,8 +35,8 @@ pub(super) fn begin(
     layout: &ConfigLayout,
     pid: Option<i32>,
 ) -> Result<(), StepError> {
-    let mut variables = layout.variables(pid)?;
-    let changes = variables.beside(&std::env::vars_os().collect());
+    let mut variables = layout.variables(pid, &instance.owner)?;
+    let changes = variables.beside(&ServerVariables::of_keeper(&instance.owner));
     if !changes.kept.0.is_empty() {
         instance.data_dir.write(environment::FILE, &changes.kept.render(), &instance.owner)?;
     }

@@ -1,6 +1,7 @@
 //! One line of a configuration file, read and written as in PostgreSQL's guc-file.l.
 
-/// The name, as it is written, and the value in a line. `None` for a comment, and for a line that PostgreSQL rejects.
+/// The name, as it is written, and the value in a line. `None` for a comment, for a line that PostgreSQL rejects,
+/// and for escapes that are not UTF-8.
 pub fn setting(line: &str) -> Option<(&str, String)> {
     let line = line.trim();
     let is_in_name = |c: char| c.is_alphanumeric() || "_.$".contains(c);
@@ -39,7 +40,7 @@ fn quoted(text: &str) -> Option<(String, &str)> {
         let (byte, length) = match rest {
             [b'\'', b'\'', ..] => (b'\'', 2),
             [b'\'', after @ ..] => {
-                let value = String::from_utf8_lossy(&value).into_owned();
+                let value = String::from_utf8(value).ok()?;
                 return Some((value, str::from_utf8(after).ok()?.trim_start()));
             }
             [b'\\', b'0'..=b'7', ..] => {
@@ -86,7 +87,9 @@ mod tests {
         ] {
             assert_eq!(setting(line), Some(("a", value.to_owned())), "{line}");
         }
-        for line in ["# a = 1", "", "\n", "a", "a = 'b", r"a = 'b\'", "a = 1 2", "a = \"b\""] {
+        for line in
+            ["# a = 1", r"a = '\351'", "", "\n", "a", "a = 'b", r"a = 'b\'", "a = 1 2", "a = \"b\""]
+        {
             assert_eq!(setting(line), None, "{line}");
         }
     }

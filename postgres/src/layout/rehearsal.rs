@@ -75,7 +75,9 @@ impl ConfigLayout {
         running: Option<&ServerProfile>,
         is_compared: impl Fn(&str) -> bool,
     ) -> Result<Vec<ConfigDifference>, LayoutError> {
-        let place = (!self.is_complete()).then(|| RehearsalDir::new(self, instance)).transpose()?;
+        let place = (!self.is_complete() || running.is_none())
+            .then(|| RehearsalDir::new(self, instance))
+            .transpose()?;
         let mut all = Vec::new();
         if let Some(place) = place.as_ref().filter(|_| running.is_none() || self.combines_rules) {
             all = self.compare_files(place).await?;

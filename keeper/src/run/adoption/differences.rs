@@ -6,9 +6,11 @@ use crate::disk::disk;
 use crate::pgconfig::managed::{FIXED, STANDBY_SLOTS};
 use fsm::pgsettings::managed::why_refused;
 use fsm::pgsettings::secrecy::shown;
-use postgres::environment::{self, VariableChanges};
+use postgres::config::quote;
+use postgres::environment::{self, ServerVariables, VariableChanges};
 use postgres::instance::ServerInstance;
 use postgres::layout::{self, ConfigDifference, ConfigLayout, DifferenceCause};
+use postgres::owner::is_foreign;
 use postgres::profile::{ParameterSource, ServerProfile};
 use program::causes::in_full;
 
@@ -18,6 +20,14 @@ const COMMANDS: [&str; 4] = [
     "archive_cleanup_command",
     "recovery_end_command",
     "ssl_passphrase_command",
+];
+
+/// The parameters with files that a server with TLS needs at its start, and their defaults.
+const TLS_FILES: [(&str, &str); 4] = [
+    ("ssl_cert_file", "server.crt"),
+    ("ssl_key_file", "server.key"),
+    ("ssl_ca_file", ""),
+    ("ssl_crl_file", ""),
 ];
 
 impl AdoptionFindings {
@@ -45,6 +55,10 @@ impl AdoptionFindings {
                     .push(format!("change {name} from '{}' to '{value}'", present.value));
             }
         }
+        self.differences.push(
+            "raise max_replication_slots, and give defaults to some parameters of replication: see docs/reference/settings.md"
+                .to_owned(),
+        );
         let value_of = |name: &str| match running {
             Some(server) => server.written.get(name).cloned(),
             None => disk(|| layout::setting(&instance.data_dir, name)),
@@ -54,13 +68,35 @@ impl AdoptionFindings {
                 "{STANDBY_SLOTS} names '{slots}', but standbys get new slots, so logical consumers would wait for ever: remove it, and reload. The keeper sets it to the standbys that commits wait for, so do not choose max-data-loss"
             ));
         }
-        match disk(|| layout.variables(self.pid)) {
+        if value_of("ssl").is_some_and(|value| is_on(&value)) {
+            for (name, default) in TLS_FILES {
+                self.judge_file(
+                    instance,
+                    name,
+                    &value_of(name).unwrap_or_else(|| default.to_owned()),
+                );
+            }
+        }
+        match disk(|| layout.variables(self.pid, &instance.owner)) {
             Ok(variables) => {
-                let commands = COMMANDS.map(value_of);
-                let changes = variables.beside(&std::env::vars_os().collect());
-                self.judge_variables(&changes, &commands.into_iter().flatten().collect::<String>());
+                let commands: Vec<_> = COMMANDS.into_iter().filter_map(value_of).collect();
+                let own = ServerVariables::of_keeper(&instance.owner);
+                self.judge_variables(&variables.beside(&own), &own, &commands.join("\n"));
             }
             Err(error) => self.hindrances.push(in_full(&error)),
+        }
+    }
+
+    /// A copy in place of the link would miss the renewals of a certificate.
+    fn judge_file(&mut self, instance: &ServerInstance, name: &str, value: &str) {
+        let path = instance.data_dir.join(value);
+        let is_link =
+            !value.is_empty() && path.starts_with(instance.data_dir.path()) && path.is_symlink();
+        if let Some(target) = is_link.then(|| std::fs::read_link(&path).ok()).flatten() {
+            self.hindrances.push(format!(
+                "{value} is a symbolic link, which a clone would lack: set {name} = {}, and reload; each host needs that file",
+                quote(&path.with_file_name("").join(target).to_string_lossy())
+            ));
         }
     }
 
@@ -97,7 +133,12 @@ impl AdoptionFindings {
         self.hindrances.push(hindrance);
     }
 
-    fn judge_variables(&mut self, changes: &VariableChanges, commands: &str) {
+    fn judge_variables(
+        &mut self,
+        changes: &VariableChanges,
+        own: &ServerVariables,
+        commands: &str,
+    ) {
         let kept: Vec<_> = changes.kept.0.keys().cloned().collect();
         for (names, effect) in [
             (
@@ -111,11 +152,20 @@ impl AdoptionFindings {
                 self.differences.push(format!("{effect} the variables {}", names.join(", ")));
             }
         }
-        let commands = commands.replace("${", "$");
-        for name in changes.dropped.iter().filter(|name| commands.contains(&format!("${name}"))) {
-            self.hindrances.push(format!(
-                "a command of the server uses {name}, which would also act on replication: write its value into that command"
-            ));
+        for name in environment::needed_by(commands) {
+            let is_given = changes.kept.0.contains_key(name) || own.0.contains_key(name);
+            let remedy = if is_foreign(&name.into()) || !environment::is_of_server(name) {
+                "which the keeper does not pass on: write its value into that command"
+            } else if self.pid.is_none() && !is_given {
+                "whose value is not known: start the server as usual first, or give the keeper that variable"
+            } else {
+                continue;
+            };
+            self.hindrances.push(format!("a command of the server uses {name}, {remedy}"));
         }
     }
+}
+
+fn is_on(value: &str) -> bool {
+    value.eq_ignore_ascii_case("on") || value.starts_with(['t', 'T', 'y', 'Y', '1'])
 }

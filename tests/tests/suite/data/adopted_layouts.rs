@@ -156,6 +156,14 @@ async fn a_difference_is_announced_or_stops_the_adoption() -> Result<()> {
     ensure!(changes.contains("wal_log_hints from 'off' to 'on'"), "{found}");
 
     node.stop_by_hand()?;
+    add(&node.pgdata().join("postgresql.conf"), "ssl = on\narchive_command = 'push $APP_BUCKET'")?;
+    add(&node.pgdata().join("pg_hba.conf"), "host all all nonsense")?;
+    symlink("/etc/db.crt", node.pgdata().join("server.crt"))?;
+    let hindrances = check(node).await?.1["hindrances"].to_string();
+    for cause in ["uses APP_BUCKET", "with its access rules", "ssl_cert_file = '/etc/db.crt'"] {
+        ensure!(hindrances.contains(cause), "{hindrances}");
+    }
+
     fs::remove_file(node.pgdata().join("pg_hba.conf"))?;
     add(&node.dir().join("rules"), "local all all trust\nhost all all nowhere/99 trust")?;
     symlink(node.dir().join("rules"), node.pgdata().join("pg_hba.conf"))?;
