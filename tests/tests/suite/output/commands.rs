@@ -65,6 +65,7 @@ const ROWS: &[CommandRow] = &[
     row("pgtandem setup apply", Elsewhere("first_day"), "", ("/nonexistent", 2)),
     row("pgtandem setup undo", Elsewhere("tests/hosts/second-day"), "", ("/nonexistent", 2)),
     row("pgtandem setup secrets", Elsewhere("tests/hosts/whole-file"), "", ("/nonexistent", 2)),
+    row("pgtandem setup schema", Looks, "", ("--nonsense", 1)),
     row(
         "pgtandem setup callback",
         Elsewhere("tests/hosts/patroni-shapes"),
