@@ -377,7 +377,9 @@ impl StartOptions {
 
     /// The `postgresql.conf` that is in effect, and the directory for files that it does not name.
     fn find(&self, dir: &DataDir) -> Option<(PathBuf, PathBuf)> {
-        let home = self.home.clone().filter(|home| home.is_dir());
+        // A copy has the options of its original, whose data directory may be on this host too.
+        let home =
+            self.home.clone().filter(|home| home.is_dir() && !home.join("PG_VERSION").exists());
         let home = home.unwrap_or_else(|| dir.path().to_owned());
         let named = self.config.clone().unwrap_or_else(|| home.join("postgresql.conf"));
         let own = dir.join("postgresql.conf");
@@ -489,6 +491,17 @@ mod tests {
         for rules in ["pg_hba.conf", "pg_ident.conf"] {
             write(dir.join(rules), "local all @admins peer\n");
         }
+        assert!(ConfigLayout::of(&dir).unwrap().is_complete());
+    }
+
+    #[test]
+    fn a_copy_has_its_own_configuration() {
+        let (_base, dir, original) = places();
+        for name in ["PG_VERSION", "postgresql.conf", "pg_hba.conf", "pg_ident.conf"] {
+            write(original.join(name), "");
+            write(dir.join(name), "");
+        }
+        write(dir.join("postmaster.opts"), &format!("postgres \"-D\" \"{}\"", original.display()));
         assert!(ConfigLayout::of(&dir).unwrap().is_complete());
     }
 
