@@ -213,6 +213,8 @@ fn stream(
     }
     if !view.file_is(Some(&member)) {
         let file = ManagedFile { upstream: Some(member), ..ManagedFile::SEALED };
+        let streams = view.server.as_ref().is_some_and(|server| server.streaming);
+        let state = if streams && only_reloads(view, &file) { NodeState::Secondary } else { state };
         return NodePlan::step(state, PlanStep::Configure(file));
     }
     match (view.process, &view.server) {
@@ -240,6 +242,14 @@ fn stream(
             }
         },
     }
+}
+
+/// Whether `file` changes only parameters or access rules of a server that answers. The standby keeps its state then,
+/// since each new member of the group causes such a change.
+fn only_reloads(view: &LocalView, file: &ManagedFile) -> bool {
+    view.process == PostmasterState::Running
+        && view.server.is_some()
+        && *file == ManagedFile { current: true, ..view.file.clone() }
 }
 
 /// Whether the history of `epoch` includes the server's timeline. If a promotion was interrupted before its first
@@ -339,6 +349,7 @@ pub(super) fn follow_archive(
     let upstream = other.map(|node| ConfiguredUpstream::Fetch { node });
     let file = ManagedFile { upstream, restore: true, ..ManagedFile::SEALED };
     if view.file != file {
+        let state = if only_reloads(view, &file) { persisted.assignment.goal_state } else { state };
         return NodePlan::step(state, PlanStep::Configure(file));
     }
     match (view.process, &view.server) {

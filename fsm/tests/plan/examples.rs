@@ -8,13 +8,14 @@ use fsm::node::balancer::BalancerChecks;
 use fsm::node::delay::{MonitorContact, StepDelay, StepSituation};
 use fsm::node::primary::cannot_serve;
 use fsm::node::{
-    LocalData, LocalView, ManagedFile, NextAction, NodePlan, PlanStep, PostmasterState,
-    ServerFault, ServerState, plan,
+    ConfiguredUpstream, LocalData, LocalView, ManagedFile, NextAction, NodePlan, PlanStep,
+    PostmasterState, ServerFault, ServerState, plan,
 };
 use shared::goal::{self, NodeGoal};
 use shared::history::{EpochStart, HistorySegment, LineageEntry, ServerHistory};
 use shared::ids::{Epoch, TimelineId};
 use shared::lsn::Lsn;
+use shared::state::NodeState;
 use sim::node::{SYSTEM, empty_view};
 
 #[test]
@@ -23,6 +24,31 @@ fn a_keeper_without_state_does_nothing() {
         let plan: NodePlan = plan(&body, None);
         assert_eq!(plan.next, NextAction::wait("the monitor's first answer"));
     }
+}
+
+#[test]
+fn a_standby_stays_secondary_while_its_parameters_are_written() {
+    let secondary = |next| NodePlan { state: NodeState::Secondary, next };
+    let (reached, mut seen) = (secondary(NextAction::Reached), 0);
+    let is_followed = |it: &goal::Assignment| it.goal.follows().is_some();
+    for persisted in goals().iter().filter(|it| is_followed(it)).flat_map(memories) {
+        let member = persisted
+            .log
+            .admitted()
+            .map(|it| ConfiguredUpstream::Member { node: it.upstream, admission: it.admission });
+        for (mut body, _) in bodies() {
+            body.file = ManagedFile { upstream: member.clone(), ..ManagedFile::SEALED };
+            body.server.iter_mut().for_each(|server| server.streaming = true);
+            if body.process == PostmasterState::Running && plan(&body, Some(&persisted)) == reached
+            {
+                let step = PlanStep::Configure(body.file.clone());
+                body.file.current = false;
+                assert_eq!(plan(&body, Some(&persisted)), secondary(NextAction::Do(step)));
+                seen += 1;
+            }
+        }
+    }
+    assert!(seen > 0);
 }
 
 /// The server continues with its open files, and its keeper cannot query it.
