@@ -135,7 +135,7 @@ impl DataDir {
     }
 
     /// The mode of the directory.
-    fn mode(&self) -> Option<u32> {
+    pub(crate) fn mode(&self) -> Option<u32> {
         Some(fs::metadata(self.join("base")).ok()?.permissions().mode() & 0o777)
     }
 

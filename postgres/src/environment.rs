@@ -1,9 +1,11 @@
 //! The environment of a server. An adopted one keeps the variables that its keeper lacks: an `archive_command` or an
-//! extension may need them. They are in a file of the data directory, so that each standby has them too.
+//! extension may need them. They are in a file of the data directory that backups leave out, since they may be keys. A
+//! clone reads it from its source.
 //!
 //! What must hold: that file acts only on processes of the cluster's owner, who can write it. No value is on a command
 //! line.
 
+use crate::durable::{self, DurableError};
 use crate::instance::ServerInstance;
 use crate::owner::{SystemUser, is_foreign};
 use crate::{hold, process};
@@ -12,8 +14,11 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use tokio::process::Command;
 
-/// The file, in the syntax of the shell.
-pub const FILE: &str = "pgtandem.environment";
+/// The file, in the syntax of the shell. `pg_basebackup`, `pg_rewind` and backup tools skip each directory of that name,
+/// and PostgreSQL empties only those in `base` and in tablespaces.
+pub const FILE: &str = "pgsql_tmp/pgtandem.environment";
+/// More bytes than the kernel lets a process have as its variables.
+pub const LONGEST: u32 = 16 << 20;
 
 const HEADER: &str =
     "# Variables that PostgreSQL had before its adoption. Those of the keeper override them.\n";
@@ -92,6 +97,14 @@ impl ServerVariables {
         }
         text
     }
+}
+
+/// Writes [`FILE`]. Blocks on the disk.
+pub fn write(instance: &ServerInstance, content: &[u8]) -> Result<(), DurableError> {
+    let ServerInstance { data_dir, owner, .. } = instance;
+    let mode = data_dir.mode().unwrap_or(0o700);
+    durable::create_dir(&data_dir.join(FILE).with_file_name(""), mode, owner)?;
+    data_dir.write(FILE, content, owner).map(drop)
 }
 
 /// The command of a program that becomes the postmaster.

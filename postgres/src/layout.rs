@@ -13,13 +13,14 @@ mod outside;
 mod own;
 mod rehearsal;
 mod rules;
+mod started;
 
 pub use foreign::fit_to_this_host;
 pub use outside::{include_own_settings, link_own_rules};
 pub use own::{OwnSettings, own_digest, own_files};
 pub use rehearsal::{ConfigDifference, DifferenceCause};
 
-use crate::config::{self, START_FILE};
+use crate::config;
 use crate::datadir::DataDir;
 use crate::durable::{self, DurableError, WriteResult};
 use crate::environment::ServerVariables;
@@ -30,7 +31,10 @@ use crate::process;
 use crate::run::ProgramError;
 use conf::{EffectiveConfig, unreadable};
 use rules::CombinedRules;
+use started::StartOptions;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 use std::{fs, io};
 
 /// Written by `ALTER SYSTEM`; always in the data directory, and read last.
@@ -39,14 +43,6 @@ const AUTO: &str = "postgresql.auto.conf";
 /// Settings on the command line override all files. The keeper starts the server without them.
 const COMMAND_LINE: &str = "from the command line of the server";
 
-/// Options of `postgres` that are short forms of settings.
-const SHORT: [(&str, &str); 5] = [
-    ("-p", "port"),
-    ("-h", "listen_addresses"),
-    ("-k", "unix_socket_directories"),
-    ("-N", "max_connections"),
-    ("-B", "shared_buffers"),
-];
 /// Settings that the keeper always sets.
 const OF_KEEPER: [&str; 3] = ["port", "listen_addresses", "unix_socket_directories"];
 /// Settings that managers put on the command line, and that no reload could change anyway.
@@ -108,6 +104,8 @@ pub struct ConfigLayout {
     pub rules: PathBuf,
     /// The same for `pg_ident.conf`.
     mappings: PathBuf,
+    /// Both, and the files and directories that they name.
+    rule_files: Vec<PathBuf>,
     /// The files in effect that a clone would lack. The server no longer reads them afterwards.
     pub elsewhere: Vec<PathBuf>,
     /// The new rules have the content of files that the present ones only name.
@@ -195,6 +193,7 @@ impl ConfigLayout {
             rules: conf.hba_file.unwrap_or_else(|| home.join("pg_hba.conf")),
             mappings: conf.ident_file.unwrap_or_else(|| home.join("pg_ident.conf")),
             config,
+            rule_files: Vec::new(),
             elsewhere,
             combines_rules: false,
             command_line: started.settings,
@@ -220,6 +219,7 @@ impl ConfigLayout {
         let is_own = is_same(path, &dir.join(name));
         let CombinedRules { text, mut files, fault } = CombinedRules::read(path);
         let names_others = files.len() > 1;
+        self.rule_files.extend(files.clone());
         files.retain(|file| file.exists() && !is_cloned(file, dir));
         if is_own && files.is_empty() {
             return Ok(());
@@ -248,6 +248,18 @@ impl ConfigLayout {
         let is_own = |home: &Path| SystemUser::of(home).is_ok_and(|user| user.uid == owner.uid);
         all.0.retain(|name, value| name != "HOME" || is_own(Path::new(value)));
         Ok(all)
+    }
+
+    /// A file of the access rules or of `pg_ident.conf` that has changed after that time. Blocks on the disk.
+    pub fn rules_changed_after(&self, time: SystemTime) -> Option<&Path> {
+        let time = time.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        let time = (time.as_secs().cast_signed(), i64::from(time.subsec_nanos()));
+        // The time of the inode also shows a new link, and a file that `cp -p` or `mv` has put there.
+        let is_changed = |file: &&Path| {
+            let mut both = [fs::symlink_metadata(file), fs::metadata(file)].into_iter().flatten();
+            both.any(|meta| (meta.ctime(), meta.ctime_nsec()) > time)
+        };
+        self.rule_files.iter().map(PathBuf::as_path).find(is_changed)
     }
 
     /// Whether the data directory already has the complete configuration.
@@ -327,65 +339,6 @@ pub fn port(dir: &DataDir) -> Option<u16> {
     let lock = PidFile::parse(&fs::read_to_string(dir.join("postmaster.pid")).unwrap_or_default());
     let running = lock.filter(|lock| process::is_postgres_of(lock.pid, &dir.canonical()));
     running.and_then(|lock| lock.port).or_else(|| setting(dir, "port")?.parse().ok())
-}
-
-/// The options of the server's last start: the directory, the configuration file, and settings.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct StartOptions {
-    home: Option<PathBuf>,
-    config: Option<PathBuf>,
-    settings: Vec<(String, String)>,
-}
-
-impl StartOptions {
-    fn of(dir: &DataDir) -> Self {
-        Self::read(&fs::read_to_string(dir.join("postmaster.opts")).unwrap_or_default())
-    }
-
-    /// Parses `postmaster.opts`.
-    fn read(text: &str) -> Self {
-        let mut started = Self::default();
-        let mut words = text.trim_end().split('"').skip(1).step_by(2);
-        while let Some(word) = words.next() {
-            let setting = match word {
-                "-D" => {
-                    started.home = words.next().map(PathBuf::from);
-                    continue;
-                }
-                // pg_upgrade has started that server, with settings of its own.
-                "-b" => return Self::default(),
-                "-c" => words.next(),
-                _ if let Some((_, name)) = SHORT.iter().find(|(option, _)| *option == word) => {
-                    let value = words.next().unwrap_or_default().to_owned();
-                    started.settings.push(((*name).to_owned(), value));
-                    continue;
-                }
-                _ => word.strip_prefix("--").or_else(|| word.strip_prefix("-c")),
-            };
-            let Some((name, value)) = setting.and_then(|setting| setting.split_once('=')) else {
-                continue;
-            };
-            match name.replace('-', "_").as_str() {
-                // That one only adds the managed file.
-                "config_file" if value.ends_with(START_FILE) => {}
-                "config_file" => started.config = Some(PathBuf::from(value)),
-                name => started.settings.push((name.to_ascii_lowercase(), value.to_owned())),
-            }
-        }
-        started
-    }
-
-    /// The `postgresql.conf` that is in effect, and the directory for files that it does not name.
-    fn find(&self, dir: &DataDir) -> Option<(PathBuf, PathBuf)> {
-        // A copy has the options of its original, whose data directory may be on this host too.
-        let home =
-            self.home.clone().filter(|home| home.is_dir() && !home.join("PG_VERSION").exists());
-        let home = home.unwrap_or_else(|| dir.path().to_owned());
-        let named = self.config.clone().unwrap_or_else(|| home.join("postgresql.conf"));
-        let own = dir.join("postgresql.conf");
-        let known = [named, own].into_iter().find(|path| path.is_file()).map(|path| (path, home));
-        known.or_else(|| Some((of_package(dir)?, dir.path().to_owned())))
-    }
 }
 
 /// For a cluster that Debian's scripts have created but not started yet.
@@ -579,30 +532,6 @@ mod tests {
         write("postgresql.conf", "ssl = true\n");
         write("server.crt", "");
         assert!(own_certificate(&dir));
-    }
-
-    #[test]
-    fn damaged_options_of_the_last_start_are_ignored() {
-        damage::check_text("postmaster.opts", |text| {
-            let started = StartOptions::read(text);
-            assert!(
-                started.settings.iter().all(|(name, value)| !(name.clone() + value).contains('"'))
-            );
-            started.home.is_some()
-        });
-    }
-
-    #[test]
-    fn options_of_the_last_start_are_read() {
-        let path = |text: &str| Some(PathBuf::from(text));
-        let read = |text: &str| {
-            let started = StartOptions::read(text);
-            (started.home, started.config, started.settings.len())
-        };
-        assert_eq!(read("postgres \"-D\" \"/d\"\n"), (path("/d"), None, 0));
-        assert_eq!(read("postgres \"--config-file=/c\"\n"), (None, path("/c"), 0));
-        assert_eq!(read("postgres \"-cconfig_file=/c\" \"-p\" \"1\"\n"), (None, path("/c"), 1));
-        assert_eq!(read(""), (None, None, 0));
     }
 
     /// Containers and other tools start the server in this way.

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
 
 /// The query, for a superuser. Its one value is hexadecimal, since files may have any encoding. A look at the files
 /// marks the parameters that wait for a restart, so that comes first.
@@ -17,8 +18,7 @@ pub const QUERY: &str = "\
                 'details', sha256(textsend(concat_ws(' ', database, user_name, netmask, options))), \
                 'error', CASE WHEN type IS NULL THEN 'line ' || line_number || ': ' || split_part(coalesce(error, 'invalid rule'), ': ', 1) END)), '[]') \
             FROM pg_hba_file_rules), \
-        'are_rules_edited', coalesce((SELECT modification > pg_conf_load_time() \
-            FROM pg_stat_file(current_setting('hba_file'), true)), false), \
+        'loaded_us', (extract(epoch FROM pg_conf_load_time()) * 1000000)::bigint, \
         'mappings', (SELECT coalesce(json_agg(ARRAY[map_name, sys_name, pg_username]::text), '[]') \
             FROM pg_ident_file_mappings WHERE (SELECT size FROM pg_stat_file(current_setting('ident_file'), true)) IS NOT NULL) \
     )::text), 'hex')";
@@ -32,8 +32,8 @@ pub struct ServerProfile {
     pub parameters: BTreeMap<String, ParameterInForce>,
     /// The access rules in the files, in order.
     pub rules: Vec<AccessRule>,
-    /// `pg_hba.conf` has changed since the last reload. No view has the rules that are in force.
-    pub are_rules_edited: bool,
+    /// The time of the last reload, in microseconds.
+    loaded_us: u64,
     /// The lines of `pg_ident.conf`.
     pub mappings: Vec<String>,
 }
@@ -81,6 +81,11 @@ pub struct AccessRule {
 }
 
 impl ServerProfile {
+    /// When the server last read its files. No view has the access rules that are in force.
+    pub fn loaded(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_micros(self.loaded_us)
+    }
+
     /// Reads the answer to [`QUERY`].
     pub fn parse(answer: &str) -> Option<Self> {
         serde_json::from_str(&String::from_utf8_lossy(&hex::decode(answer.trim()).ok()?)).ok()

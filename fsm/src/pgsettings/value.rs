@@ -135,7 +135,7 @@ fn range(known: &KnownSetting) -> String {
 }
 
 /// `parse_bool`: accepts any unambiguous prefix of a valid word.
-pub(super) fn bool_of(value: &str) -> Option<bool> {
+pub fn bool_of(value: &str) -> Option<bool> {
     let value = value.trim().to_ascii_lowercase();
     let begins = |word: &str| !value.is_empty() && word.starts_with(&value);
     if ["true", "yes"].into_iter().any(begins) || ["on", "1"].contains(&value.as_str()) {

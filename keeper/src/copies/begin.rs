@@ -36,6 +36,7 @@ use crate::upgrade::programs_of;
 use fsm::node::{ManagedFile, PlanStep};
 use postgres::backup::BackupOptions;
 use postgres::conninfo::CopySource;
+use postgres::environment;
 use postgres::instance::ServerInstance;
 use postgres::rewind::{self, EarlyWal, RewindOptions, RewindResult};
 use postgres::session::{COPY_APPLICATION_NAME, PostgresSession};
@@ -62,6 +63,7 @@ pub async fn begin_clone(
     damage.check_source_is_sound(local, &upstream).await?;
     use_programs_of(local, server, &upstream).await?;
     let tablespaces = upstream.tablespaces().await?;
+    let variables = upstream.read_file(environment::FILE, 0, environment::LONGEST).await?;
     let own = || disk(|| super::disk_space::tree_size(&server.instance().data_dir.join("base")));
     let bytes = upstream.data_size().await?.unwrap_or_else(own);
     let in_place = needs_own_space(local, server, &upstream, bytes, &tablespaces).await?;
@@ -73,17 +75,16 @@ pub async fn begin_clone(
     discarded::keep(local, server)?;
     server.stop_for_new_data().await?;
     claim_wal_dir(local, server)?;
-    let mut ways = copy_methods(local);
-    // After a rollback, the next backup waits for commits, and those wait for this copy.
     let major = major_version(server)?;
     let own_major = disk(|| server.instance().data_dir.major());
+    let has_places = !tablespaces.is_empty() || outside_wal_dir(local, server).is_some();
+    let mut ways = copy_methods(local);
     if own_major.is_some_and(|own| own != major) {
+        // After a rollback, the next backup waits for commits, and those wait for this copy.
         ways.retain(|way| *way != CopyMethod::Basebackup);
         ways.insert(0, CopyMethod::Basebackup);
-    }
-    // Only that method can leave such files in their places until its copy is complete.
-    let has_places = !tablespaces.is_empty() || outside_wal_dir(local, server).is_some();
-    if is_last_copy && has_places && !ways.contains(&CopyMethod::Basebackup) {
+    } else if is_last_copy && has_places && !ways.contains(&CopyMethod::Basebackup) {
+        // Only that method can leave such files in their places until its copy is complete.
         ways.push(CopyMethod::Basebackup);
     }
     // The local PostgreSQL has ended, so it has acknowledged nothing beyond this position (rule 11).
@@ -118,6 +119,7 @@ pub async fn begin_clone(
         max_wait: local.config().create_replica_timeout,
         bin_dir: local.config().bin_dir.clone(),
         own_files: saved_files(local),
+        variables,
         lineage: local.assignment()?.lineage.clone(),
         epoch: local.assignment()?.epoch,
     };
@@ -183,6 +185,7 @@ pub async fn begin_restore(
         max_wait: local.config().create_replica_timeout,
         bin_dir: local.config().bin_dir.clone(),
         own_files: saved_files(local),
+        variables: None,
         lineage: local.assignment()?.lineage.clone(),
         epoch: local.assignment()?.epoch,
     };

@@ -26,7 +26,7 @@ use postgres::programs::ProgramDirectory;
 use postgres::session::primary::OutsideTablespace;
 use postgres::session::{PostgresSession, SessionTarget};
 use postgres::transfer::{RunningTransfer, TransferProgress};
-use postgres::{durable, storage};
+use postgres::{durable, environment, storage};
 use shared::backup::StoredBackup;
 use shared::history::Lineage;
 use shared::ids::Epoch;
@@ -42,7 +42,6 @@ const POLLS: u32 = 20;
 /// The longest interval between two checks.
 const LONGEST_POLL: Duration = Duration::from_secs(10);
 
-#[derive(Debug)]
 pub(super) struct CopyTask {
     /// The final place.
     pub(super) data_dir: DataDir,
@@ -64,6 +63,8 @@ pub(super) struct CopyTask {
     /// How long a method may make no progress.
     pub(super) max_wait: Duration,
     pub(super) own_files: SavedFiles,
+    /// The source's file of variables, which no method copies.
+    pub(super) variables: Option<Vec<u8>>,
     /// The history that a backup must belong to.
     pub(super) lineage: Lineage,
     pub(super) epoch: Epoch,
@@ -283,6 +284,10 @@ impl CopyTask {
         check::check(copy, &self.expected, way.is_of_the_primary()).await?;
         if let Some(outside) = &self.outside {
             outside.prepare(copy).await?;
+        }
+        if let Some(content) = self.variables.clone() {
+            let copy = copy.clone();
+            disk_in_task(move || environment::write(&copy, &content)).await?;
         }
         self.own_files.bring_back(copy).await?;
         if !way.is_of_the_primary() {

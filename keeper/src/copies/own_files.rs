@@ -4,11 +4,11 @@
 use super::error::CopyError;
 use crate::disk::disk_in_task;
 use postgres::datadir::DataDir;
-use postgres::durable;
 use postgres::instance::ServerInstance;
 use postgres::layout::own_files;
 use postgres::owner::SystemUser;
 use postgres::run::ProgramError;
+use postgres::{durable, environment};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -71,7 +71,10 @@ impl SavedFiles {
     }
 
     fn restore(&self, data: &DataDir, owner: &SystemUser) -> io::Result<()> {
-        own_files(data).iter().try_for_each(|file| fs::remove_file(data.join(file)))?;
+        let mut files = own_files(data);
+        // The variables stay unless they are replaced, since a rewind does not bring those of its source.
+        files.remove(Path::new(environment::FILE));
+        files.iter().try_for_each(|file| fs::remove_file(data.join(file)))?;
         copy_tree(&self.dir, data.path(), owner)
     }
 

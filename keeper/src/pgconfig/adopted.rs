@@ -1,5 +1,5 @@
 //! Compares each start of an adopted server, and of its clones, with what PostgreSQL reported at the adoption. That ends
-//! once the operator changes a file of the configuration.
+//! once the operator changes a parameter or an access rule in the files.
 
 use super::managed::read_managed;
 use crate::disk::disk;
@@ -38,7 +38,7 @@ pub(super) fn begin(
     let mut variables = layout.variables(pid, &instance.owner)?;
     let changes = variables.beside(&ServerVariables::of_keeper(&instance.owner));
     if !changes.kept.0.is_empty() {
-        instance.data_dir.write(environment::FILE, &changes.kept.render(), &instance.owner)?;
+        environment::write(instance, &changes.kept.render())?;
     }
     variables.0.retain(|name, _| !changes.dropped.contains(name));
     AdoptedServer { variables: variables.0.into_keys().collect(), ..AdoptedServer::default() }

@@ -69,7 +69,7 @@ pub fn own_files(dir: &DataDir) -> BTreeSet<PathBuf> {
     files.iter().filter_map(inside).collect()
 }
 
-/// A digest of the operator's access rules and variables, and of the settings for which `counts` is true.
+/// A digest of the operator's access rules, and of the settings for which `counts` is true.
 pub fn own_digest(dir: &DataDir, counts: impl Fn(&str) -> bool) -> String {
     let mut digest = Sha256::new_with_prefix(dir.major().unwrap_or_default().to_be_bytes());
     let own = OwnSettings::read(dir).unwrap_or_default();
@@ -80,6 +80,5 @@ pub fn own_digest(dir: &DataDir, counts: impl Fn(&str) -> bool) -> String {
     for line in hba::users_lines(&rules).into_iter().filter(|line| !line.starts_with(b"#")) {
         digest.update(line);
     }
-    digest.update(fs::read(dir.join(environment::FILE)).unwrap_or_default());
     hex::encode(digest.finalize())
 }

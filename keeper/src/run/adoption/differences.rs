@@ -6,6 +6,7 @@ use crate::disk::disk;
 use crate::pgconfig::managed::{FIXED, STANDBY_SLOTS};
 use fsm::pgsettings::managed::why_refused;
 use fsm::pgsettings::secrecy::shown;
+use fsm::pgsettings::value::bool_of;
 use postgres::config::quote;
 use postgres::environment::{self, ServerVariables, VariableChanges};
 use postgres::instance::ServerInstance;
@@ -42,10 +43,11 @@ impl AdoptionFindings {
             Ok(all) => all.into_iter().for_each(|difference| self.judge(difference)),
             Err(error) => self.hindrances.push(in_full(&error)),
         }
-        if running.is_some_and(|server| server.are_rules_edited) {
+        let loaded = running.map(ServerProfile::loaded);
+        if let Some(file) = disk(|| layout.rules_changed_after(loaded?)) {
             self.hindrances.push(format!(
                 "{} was edited after the last reload, and the adoption would put that in force: review it, and reload PostgreSQL",
-                layout.rules.display()
+                file.display()
             ));
         }
         for (name, value) in FIXED {
@@ -68,7 +70,7 @@ impl AdoptionFindings {
                 "{STANDBY_SLOTS} names '{slots}', but standbys get new slots, so logical consumers would wait for ever: remove it, and reload. The keeper sets it to the standbys that commits wait for, so do not choose max-data-loss"
             ));
         }
-        if value_of("ssl").is_some_and(|value| is_on(&value)) {
+        if value_of("ssl").and_then(|value| bool_of(&value)) == Some(true) {
             for (name, default) in TLS_FILES {
                 self.judge_file(
                     instance,
@@ -143,7 +145,7 @@ impl AdoptionFindings {
         for (names, effect) in [
             (
                 &kept,
-                format!("keep, in {} of the data directory and its copies,", environment::FILE),
+                format!("keep, in {} of each data directory and in no backup,", environment::FILE),
             ),
             (&changes.replaced, "give PostgreSQL the keeper's own values of".to_owned()),
             (&changes.dropped, "start PostgreSQL without".to_owned()),
@@ -164,8 +166,4 @@ impl AdoptionFindings {
             self.hindrances.push(format!("a command of the server uses {name}, {remedy}"));
         }
     }
-}
-
-fn is_on(value: &str) -> bool {
-    value.eq_ignore_ascii_case("on") || value.starts_with(['t', 'T', 'y', 'Y', '1'])
 }

@@ -9,6 +9,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use tests::harness::repository::BackupRepository;
 use tests::harness::sandbox::give_to_postgres;
 use tests::harness::{ClusterNode, TestCluster};
 
@@ -142,16 +143,10 @@ async fn a_difference_is_announced_or_stops_the_adoption() -> Result<()> {
     node.init_by_hand("archive_command = 'push ${PGHOST}'")?;
     node.start_by_hand_with("", &[("PGHOST", "/run")])?;
     add(&node.pgdata().join("postgresql.conf"), "work_mem = 9MB\nmax_connections = 77")?;
-    // PostgreSQL shows the time of a file in whole seconds.
-    let later = std::time::SystemTime::now() + std::time::Duration::from_secs(1);
-    fs::File::open(node.pgdata().join("pg_hba.conf"))?.set_modified(later)?;
     let (code, found) = check(node).await?;
     let [changes, hindrances] = ["changes", "hindrances"].map(|key| found[key].to_string());
     ensure!(code == 2 && hindrances.contains("work_mem from '4096' to '9216'"), "{found}");
-    ensure!(
-        hindrances.contains("uses PGHOST") && hindrances.contains("was edited after"),
-        "{found}"
-    );
+    ensure!(hindrances.contains("uses PGHOST"), "{found}");
     ensure!(changes.contains("max_connections from '100' to '77' at the next restart"), "{found}");
     ensure!(changes.contains("wal_log_hints from 'off' to 'on'"), "{found}");
 
@@ -197,5 +192,65 @@ async fn a_restarted_server_is_compared_with_the_adopted_one() -> Result<()> {
     cluster.wait_for_node("node1", "the warning", warns).await?;
     fs::remove_file(node.pgdata().join("pgtandem.adopted"))?;
     cluster.wait_for_node("node1", "its end", |node| !warns(node)).await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_file_of_the_rules_that_was_not_reloaded_stops_the_adoption() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(1).starting(&[]).start().await?;
+    let node = cluster.node("node1")?;
+    node.init_by_hand("")?;
+    let file = |name: &str| node.pgdata().join(name);
+    add(&file("pg_hba.conf"), "host all @admins 192.0.2.0/24 trust")?;
+    add(&file("admins"), "dba")?;
+    add(&file("older"), "guest")?;
+    for name in ["pg_hba.conf", "pg_ident.conf", "admins"] {
+        node.start_by_hand_with("", &[])?;
+        let (code, found) = check(node).await?;
+        ensure!(code == 0, "{found}");
+        if name == "admins" {
+            fs::rename(file("older"), file(name))?;
+        } else {
+            add(&file(name), "# edited")?;
+        }
+        let (code, found) = check(node).await?;
+        let cause = format!("{name} was edited after");
+        ensure!(code == 2 && found["hindrances"].to_string().contains(&cause), "{found}");
+        node.stop_by_hand()?;
+    }
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn variables_outlast_a_rewind_and_reach_no_backup() -> Result<()> {
+    let repository = BackupRepository::new()?;
+    let builder = TestCluster::builder().untraced().starting(&[]);
+    let cluster = builder.node(repository.options(1)?).node(repository.options(2)?).start().await?;
+    let first = cluster.node("node1")?;
+    first.init_by_hand("archive_mode = on")?;
+    first.start_by_hand_with("", &[("APP_KEY", "only-on-the-hosts")])?;
+    let before = observe(first).await?;
+    first.start_keeper()?;
+    cluster.settled().await?;
+    cluster.start_keepers(&["node2"])?;
+    cluster.settled().await?;
+    cluster.backed_up().await?;
+    let has = |text: &str| {
+        let mut grep = std::process::Command::new("grep");
+        grep.args(["-rq", text]).arg(repository.path(1)).status().map(|status| status.success())
+    };
+    ensure!(has("shared_buffers")? && !has("only-on-the-hosts")?);
+
+    first.kill_all()?;
+    cluster
+        .wait_until("a failover", |it| {
+            it.writable && it.primary.as_ref().is_some_and(|it| it.as_str() == "node2")
+        })
+        .await?;
+    first.start_keeper()?;
+    cluster.settled().await?;
+    for node in cluster.nodes() {
+        ensure!(observe(node).await? == before, "{}", node.name());
+    }
     cluster.pass()
 }
