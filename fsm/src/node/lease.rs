@@ -146,6 +146,17 @@ impl PersistedState {
         self.is_primary() && !has_claimed
     }
 
+    /// Whether a claim counts from the end of the keeper's first observation. Until then no guard acts, as if the keeper
+    /// had started later. With `max-data-loss`, the monitor counts the lease from its answer to the join.
+    pub fn claims_after_first_observation(&self) -> bool {
+        self.is_primary() && !self.is_replaced_after_lease()
+    }
+
+    /// Whether the assignment has no other member.
+    pub fn is_only_node(&self) -> bool {
+        self.assignment.members.len() == 1
+    }
+
     /// Whether `detach` lets this node serve without a lease, under the spec in its file. A primary that seals can
     /// replace has the replies of its standbys instead.
     pub fn may_waive_lease(&self, written_spec: Option<&SyncSpec>) -> bool {

@@ -7,7 +7,7 @@
 //! *A keeper that was paused* (SIGSTOP, CPU starvation, a suspended machine) while its right ended has missed all
 //! renewals. Under a synchronous spec it waits another quarter of a lease for the monitor or the standbys before it
 //! stops PostgreSQL. If another node was elected meanwhile, the standbys are sealed, so nothing can be acknowledged in
-//! that time.
+//! that time. The keeper of an only node waits too, for its own promise.
 
 use super::lease::{PrimaryLease, TurnRight, needs_standbys};
 use super::virtual_ip::longest_suspension_ms;
@@ -74,6 +74,8 @@ pub struct RightFacts<'a> {
     pub timers: Option<&'a GroupTimers>,
     /// The group has a `max-data-loss`, so an election may rely on the end of the lease.
     pub is_replaced_after_lease: bool,
+    /// The assignment has no other member.
+    pub is_only_node: bool,
     /// Another program has changed `synchronous_standby_names`.
     pub is_overridden: bool,
     /// What only the guard observes.
@@ -137,7 +139,8 @@ pub fn right(lease: &PrimaryLease, facts: &RightFacts<'_>, now: Millis) -> Servi
     let is_turn_over = turn_fence_at.is_some_and(|at| now >= at);
     let waits_for_standbys = needs_standbys(facts.in_force) && !lease.is_replaced();
     let in_time = of_group.map(|end| end.minus(lease_ms / STOP));
-    let woke = if waits_for_standbys { facts.guard.woke } else { None };
+    let has_no_successor = facts.is_only_node && !lease.is_replaced();
+    let woke = facts.guard.woke.filter(|_| waits_for_standbys || has_no_successor);
     let moment = woke.map_or(Millis(0), |woke| woke.plus(lease_ms / MOMENT));
     let suspend_until = of_group.and_then(|end| suspension_end(lease, facts, end));
     ServingRight {

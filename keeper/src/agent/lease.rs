@@ -28,6 +28,7 @@ use crate::server::facts::NodeObservation;
 use fsm::node::lease::{RecoveryClaim, RecoveryConditions, WriteConditions};
 use fsm::node::sites::turn_right;
 use fsm::node::stored_right::{LeaseWaiver, StoredRight};
+use fsm::node::view::PersistedState;
 use fsm::node::{PostmasterState, StopCheckpoint, SyncProgress};
 use fsm::replaceable::Replaceability;
 use postgres::session::primary::WalsenderRow;
@@ -64,6 +65,17 @@ impl KeeperAgent {
         }
         self.claimed_at = clock::now();
         self.lease.update(|lease| lease.claim(&persisted, self.claimed_at));
+    }
+
+    /// A slow first observation must not use up the claim of this process: its first report comes only afterwards.
+    fn count_claim_from_now(&self) {
+        let is_limited = self.claimed_at != fsm::Millis(0) && self.lease.right().until.is_some();
+        if let Some(own) = self.node.persisted()
+            && is_limited
+            && own.claims_after_first_observation()
+        {
+            self.lease.update(|lease| lease.claim(own, clock::now()));
+        }
     }
 
     pub(super) fn claim_for_recovery(&mut self, observed: &NodeObservation) {
@@ -168,6 +180,9 @@ impl KeeperAgent {
             }
         });
         self.record_replies(&observed.walsenders);
+        if self.lease.status().is_none() {
+            self.count_claim_from_now();
+        }
         let timers = self.node.persisted().map(|persisted| persisted.assignment.timers);
         self.lease.set_status(PrimaryStatus {
             // An adopted cluster has no lease until pgtandem has confirmed it as the primary.
@@ -178,6 +193,7 @@ impl KeeperAgent {
             is_replaced_after_lease: self.node.persisted().is_some_and(|persisted| {
                 Replaceability::of_assignment(&persisted.assignment, None).after_lease.is_some()
             }),
+            is_only_node: self.node.persisted().is_some_and(PersistedState::is_only_node),
             is_overridden: self.node.sync_progress() == SyncProgress::Overridden,
             admits_standbys_until: self.admits_standbys_until(observed),
             timers,

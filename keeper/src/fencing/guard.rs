@@ -49,6 +49,7 @@ const SUSPENDED_POLL: Duration = Duration::from_millis(10);
 
 /// The status of the running PostgreSQL, passed from the agent to the guard.
 #[derive(Clone, Debug, Default, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, each named where it is used")]
 pub struct PrimaryStatus {
     /// The server may accept writes.
     pub writable: bool,
@@ -59,6 +60,8 @@ pub struct PrimaryStatus {
     pub in_force: Option<SyncSpec>,
     /// The group has a `max-data-loss`. That also counts for a primary that drains.
     pub is_replaced_after_lease: bool,
+    /// The assignment has no other member.
+    pub is_only_node: bool,
     /// Another program has changed `synchronous_standby_names`.
     pub is_overridden: bool,
     /// Until then load balancers hold new connections, unless a spec comes into force earlier.
@@ -73,6 +76,7 @@ impl PrimaryStatus {
             in_force: self.in_force.as_ref(),
             timers: self.timers.as_ref(),
             is_replaced_after_lease: self.is_replaced_after_lease,
+            is_only_node: self.is_only_node,
             is_overridden: self.is_overridden,
             guard,
         }

@@ -114,6 +114,7 @@ impl SimMachine {
             in_force: in_force.as_ref(),
             timers: persisted.map(|known| &known.assignment.timers),
             is_replaced_after_lease: persisted.is_some_and(PersistedState::is_replaced_after_lease),
+            is_only_node: persisted.is_some_and(PersistedState::is_only_node),
             is_overridden: false,
             guard: GuardFacts { woke: keeper.woke.map(Millis), ..GuardFacts::default() },
         };

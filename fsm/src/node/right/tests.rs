@@ -124,6 +124,9 @@ fn a_paused_keeper_waits_for_an_answer_before_it_stops_postgres() {
     let asynchronous = SyncSpec { required: 0, standbys: [].into(), ..spec(1) };
     assert_eq!(fence_at(&lease, Some(&asynchronous), woke), Some(Millis(2900)));
     assert_eq!(fence_at(&lease, None, woke), Some(Millis(2900)));
+    let guard = GuardFacts { woke, ..GuardFacts::default() };
+    let alone = RightFacts { is_only_node: true, guard, ..RightFacts::default() };
+    assert_eq!(with(&lease, alone, 0).fence_at, Some(Millis(60_500)));
     lease.grant(Some(Lease::Unlimited), order(1), Millis(1000));
     assert_eq!(fence_at(&lease, Some(&spec(1)), woke), None);
 }

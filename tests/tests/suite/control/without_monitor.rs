@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use tests::harness::faults::DiskSnapshot;
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClusterNode, TestCluster};
+use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 use tests::network::TestNetwork;
 
 /// Waits until `pgtandem-keeper status` has this text.
@@ -156,4 +156,64 @@ fn check_warns_of_the_only_monitor_on_the_host_of_the_only_standby() -> Result<(
         ensure!(said.contains("the primary would stop too"), "{said}");
         cluster.pass()
     })
+}
+
+/// With such a hook, the end of a lease stops PostgreSQL at once.
+async fn with_fencing_hook(nodes: usize) -> Result<TestCluster> {
+    let arguments = vec!["--hook=on_fence=true".to_owned()];
+    let options = || NodeOptions { arguments: arguments.clone(), ..NodeOptions::default() };
+    (0..nodes).fold(TestCluster::timed(), |builder, _| builder.node(options())).start().await
+}
+
+/// Restarts the keeper, and waits until it has logged this.
+async fn restart_until(node: &ClusterNode, text: &str) -> Result<()> {
+    node.kill_keeper()?;
+    let before = node.keeper_log()?.matches(text).count();
+    node.start_keeper()?;
+    eventually(text, DEADLINE, async || {
+        Ok((node.keeper_log()?.matches(text).count() > before).then_some(()).ok_or(String::new()))
+    })
+    .await
+}
+
+/// Longer than the lease.
+const PAUSE: std::time::Duration = std::time::Duration::from_secs(3);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_only_node_outlasts_a_pause_of_its_restarted_keeper() -> Result<()> {
+    let cluster = with_fencing_hook(1).await?;
+    let primary = cluster.primary().await?;
+    let (session, workload) = (primary.sql().await?, cluster.workload().await?);
+    cluster.monitor().kill()?;
+    restart_until(primary, "wait for the barrier done").await?;
+    primary.freeze_keeper()?;
+    workload.goes_on_for(PAUSE).await?;
+    primary.thaw_keeper()?;
+    workload.goes_on_for(PAUSE).await?;
+    session.run("select 'no restart'").await?;
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_first_observation_does_not_use_up_the_claim() -> Result<()> {
+    let cluster = with_fencing_hook(2).await?;
+    let primary = cluster.primary().await?;
+    let (session, workload) = (primary.sql().await?, cluster.workload().await?);
+    let delay_logins = async |seconds: u32| {
+        session.run(&format!("alter system set pre_auth_delay = {seconds}")).await?;
+        session.run("select pg_reload_conf()").await
+    };
+    workload.goes_on().await?;
+    cluster.monitor().kill()?;
+    delay_logins(2).await?;
+    restart_until(primary, "found the running postmaster").await?;
+    // The first observation waits a second for its login.
+    workload.goes_on_for(std::time::Duration::from_millis(200)).await?;
+    primary.freeze_keeper()?;
+    delay_logins(0).await?;
+    workload.goes_on_for(PAUSE).await?;
+    primary.thaw_keeper()?;
+    workload.goes_on_for(PAUSE).await?;
+    session.run("select 'no restart'").await?;
+    cluster.pass()
 }
