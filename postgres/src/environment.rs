@@ -14,7 +14,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use tokio::process::Command;
 
-/// The file, in the syntax of the shell. `pg_basebackup`, `pg_rewind` and backup tools skip each directory of that name,
+/// The file, in the syntax of the shell. `pg_basebackup` and backup tools skip each directory of that name,
 /// and PostgreSQL empties only those in `base` and in tablespaces.
 pub const FILE: &str = "pgsql_tmp/pgtandem.environment";
 /// More bytes than the kernel lets a process have as its variables.
@@ -29,6 +29,9 @@ const WITH_FILE: &str = r#"keepers=$(export -p); set -a; . "$0"; set +a; joined=
 const OF_STARTER: &str = "_ BASH* COLORTERM DBUS_* DISPLAY EUID HOSTNAME INVOCATION_ID JOURNAL_STREAM KUBERNETES_* LISTEN_* \
     LOGNAME LS_COLORS MAIL MEMORY_PRESSURE_* NOTIFY_SOCKET OLDPWD PATRONI* PGDATA PGLOCALEDIR PGSYSCONFDIR PGTANDEM_* \
     PG_GRANDPARENT_PID PG_OOM_ADJUST_* PPID PWD RUNTIME_DIRECTORY SHELL SHELLOPTS SHLVL SSH_* SUDO_* SYSTEMD_* TERM TMUX* UID USER WATCHDOG_* XDG_*";
+
+/// The keeper, the shell or `awk` sets these.
+const ALWAYS_THERE: [&str; 8] = ["HOME", "LOGNAME", "NF", "NR", "PGDATA", "PWD", "RANDOM", "USER"];
 
 /// The variables of a server, without those of its starter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -130,23 +133,48 @@ pub async fn is_valid(instance: &ServerInstance) -> bool {
     !file.exists() || !shell.output().await.is_ok_and(|output| output.status.code() == Some(2))
 }
 
-/// The variables in capitals that a shell command reads, does not set, and has no default for. Those that each server has
-/// are left out.
-pub fn needed_by(command: &str) -> Vec<&str> {
+/// A variable in capitals that a shell command reads.
+#[derive(Debug, PartialEq, Eq)]
+pub struct VariableUse<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// The command has a default for it, or sets it.
+    pub is_optional: bool,
+}
+
+/// The variables that a command reads, except those that it has in each server.
+pub fn used_by(command: &str) -> Vec<VariableUse<'_>> {
+    let is_in_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let is_set = |name: &str| {
+        let mut words = command.split([' ', '\t', '\n', ';', '(', '&']);
+        words.any(|word| {
+            word.split_once('=').is_some_and(|(own, value)| own == name && !value.contains(name))
+        })
+    };
     let uses = command.split('$').skip(1).map(|rest| rest.trim_start_matches('{'));
-    let names = uses.filter_map(|rest| {
-        let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let (name, after) = rest.split_at(end.unwrap_or(rest.len()));
+    let uses = uses.filter_map(|rest| {
+        let (name, after) = rest.split_at(rest.find(|c| !is_in_name(c)).unwrap_or(rest.len()));
         let is_capital = name.starts_with(char::is_uppercase) && name == name.to_uppercase();
-        let is_set = after.starts_with(":-") || command.contains(&format!("{name}="));
-        let is_given = ["LOGNAME", "PGDATA", "PWD", "RANDOM", "USER"].contains(&name);
-        (is_capital && !is_set && !is_given).then_some(name)
+        let is_optional = after.starts_with(":-") || is_set(name);
+        (is_capital && !ALWAYS_THERE.contains(&name)).then_some(VariableUse { name, is_optional })
     });
-    names.collect()
+    uses.collect()
+}
+
+/// Whether this keeper gives a server that variable.
+pub fn is_passed_on(name: &str) -> bool {
+    std::env::var_os(name).is_some() && !is_foreign(&name.into())
+}
+
+/// Whether the server with this process ID has a variable of its starter that its next start would lack. Blocks on the disk.
+pub fn ends_with_starter(pid: i32, name: &str) -> bool {
+    !is_of_server(name)
+        && !is_passed_on(name)
+        && process::variables(pid).is_ok_and(|all| all.contains_key(OsStr::new(name)))
 }
 
 /// Whether [`ServerVariables`] can have this name.
-pub fn is_of_server(name: &str) -> bool {
+fn is_of_server(name: &str) -> bool {
     let is_name = name.starts_with(|c: char| !c.is_ascii_digit())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let matches = |known: &str| {
@@ -170,8 +198,12 @@ mod tests {
 
     #[test]
     fn a_command_needs_the_variables_that_it_only_reads() {
-        let command = "N=1; cp $PGDATA/%p ${BUCKET}/$N/${DAY:-x}/$name/$KEY_2 | awk '{print $1}'";
-        assert_eq!(needed_by(command), ["BUCKET", "KEY_2"]);
+        let command = "N=1; cp $PGDATA/%p ${BUCKET}/$N/${DAY:-x}/$name/$KEY_2 | awk '{print $NF}'";
+        let needed = |command| {
+            Vec::from_iter(used_by(command).iter().filter(|it| !it.is_optional).map(|it| it.name))
+        };
+        assert_eq!(needed(command), ["BUCKET", "KEY_2"]);
+        assert_eq!(needed("AWS_BUCKET=$BUCKET KEY=$KEY push"), ["BUCKET", "KEY"]);
     }
 
     #[test]

@@ -72,7 +72,7 @@ impl SavedFiles {
 
     fn restore(&self, data: &DataDir, owner: &SystemUser) -> io::Result<()> {
         let mut files = own_files(data);
-        // The variables stay unless they are replaced, since a rewind does not bring those of its source.
+        // The variables of the source stay if this node has none, since the parameters of the cluster may need them.
         files.remove(Path::new(environment::FILE));
         files.iter().try_for_each(|file| fs::remove_file(data.join(file)))?;
         copy_tree(&self.dir, data.path(), owner)

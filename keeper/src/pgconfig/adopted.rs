@@ -118,7 +118,9 @@ impl AdoptedServer {
         all.extend(rules.map(|rule| format!("it lacks the access rule `{}`", rule.text)));
         let is_missing = |name: &&String| variables.is_some_and(|own| !own.0.contains_key(*name));
         let missing = self.variables.iter().filter(is_missing);
-        all.extend(missing.map(|name| format!("it lacks the variable {name}")));
+        all.extend(
+            missing.map(|name| format!("it lacks the variable {name} in {}", environment::FILE)),
+        );
         all
     }
 

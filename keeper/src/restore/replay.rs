@@ -10,7 +10,7 @@ use crate::limits::LONGEST_STOP;
 use postgres::datadir::DirectoryContents;
 use postgres::instance::ServerInstance;
 use postgres::postmaster::ServerSignal;
-use postgres::{durable, process, timelines};
+use postgres::{durable, environment, process, timelines};
 use shared::backup::RestoreTarget;
 use shared::history::ServerHistory;
 use shared::ids::TimelineId;
@@ -173,6 +173,10 @@ impl RestoreJob<'_> {
         let ServerInstance { data_dir, owner, .. } = &self.copy.instance;
         for (name, text) in MISSING_FILES.iter().filter(|(name, _)| !data_dir.join(name).exists()) {
             data_dir.write(name, text.as_bytes(), owner)?;
+        }
+        // No backup has the variables, and a preloaded library may need them.
+        if let Ok(content) = std::fs::read(self.copy.node.data_dir.join(environment::FILE)) {
+            environment::write(&self.copy.instance, &content)?;
         }
         durable::remove(&data_dir.join("postmaster.pid"))?;
         data_dir.clear_standby()?;

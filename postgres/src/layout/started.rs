@@ -64,24 +64,23 @@ impl StartOptions {
 
     /// The `postgresql.conf` that is in effect, and the directory for files that it does not name.
     pub(super) fn find(&self, dir: &DataDir) -> Option<(PathBuf, PathBuf)> {
-        // A copy has the options of its original, whose data directory may be on this host too.
-        let home =
-            self.home.clone().filter(|home| home.is_dir() && !home.join("PG_VERSION").exists());
-        let home = home.unwrap_or_else(|| dir.path().to_owned());
-        let named = self.config.clone().unwrap_or_else(|| home.join("postgresql.conf"));
-        let own = dir.join("postgresql.conf");
-        if named.is_file() && (named == own || !self.is_of_another(&named, dir)) {
-            return Some((named, home));
+        let home = self.home.as_deref().filter(|home| home.is_absolute() && home.is_dir());
+        let named = self.config.clone().or_else(|| Some(home?.join("postgresql.conf")));
+        if let Some(named) = named.filter(|file| file.is_file() && !self.is_of_another(file, dir)) {
+            return Some((named, home.unwrap_or(dir.path()).to_owned()));
         }
-        let known = own.is_file().then_some((own, home));
-        known.or_else(|| Some((of_package(dir)?, dir.path().to_owned())))
+        let own = Some(dir.join("postgresql.conf")).filter(|file| file.is_file());
+        Some((own.or_else(|| of_package(dir))?, dir.path().to_owned()))
     }
 
-    /// Whether a server with this file would use another data directory of this host.
+    /// Whether a server with these options would use another data directory of this host. A copy has those of its original.
     fn is_of_another(&self, config: &Path, dir: &DataDir) -> bool {
-        let named = EffectiveConfig::read(config).ok().and_then(|conf| conf.data_directory);
-        !self.settings.iter().any(|(name, _)| name == "data_directory")
-            && named.is_some_and(|it| it.join("PG_VERSION").exists() && !is_same(&it, dir.path()))
+        let given = self.settings.iter().rfind(|(name, _)| name == "data_directory");
+        let used = (given.map(|(_, value)| PathBuf::from(value)))
+            .or_else(|| EffectiveConfig::read(config).ok()?.data_directory)
+            .or_else(|| self.home.clone())
+            .unwrap_or_else(|| config.with_file_name(""));
+        used.join("PG_VERSION").exists() && !is_same(&used, dir.path())
     }
 }
 
@@ -114,15 +113,30 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_does_not_take_the_packaged_configuration_of_its_original() {
+    fn options_count_only_for_the_directory_that_they_lead_to() {
         let base = tempfile::tempdir().unwrap();
-        let config = base.path().join("postgresql.conf");
-        let [original, copy] = ["original", "copy"].map(|name| base.path().join(name));
-        fs::create_dir(&original).unwrap();
-        fs::write(original.join("PG_VERSION"), "15").unwrap();
-        fs::write(&config, format!("data_directory = '{}'", original.display())).unwrap();
-        let started = StartOptions { config: Some(config.clone()), ..StartOptions::default() };
-        assert_eq!(started.find(&DataDir::new(&original)), Some((config, original)));
-        assert_eq!(started.find(&DataDir::new(copy)), None);
+        let [old, new, etc] = ["old", "new", "etc"].map(|name| base.path().join(name));
+        let config = |dir: &Path| dir.join("postgresql.conf");
+        let point = |dir: &Path, to: &Path| {
+            fs::write(config(dir), format!("data_directory = '{}'", to.display())).unwrap();
+        };
+        for dir in [&old, &new] {
+            fs::create_dir(dir).unwrap();
+            fs::write(dir.join("PG_VERSION"), "15").unwrap();
+            fs::write(config(dir), "").unwrap();
+        }
+        fs::create_dir(&etc).unwrap();
+        point(&etc, &old);
+        let found = |home: Option<&Path>, named: Option<&Path>| {
+            let (home, config) = (home.map(Path::to_owned), named.map(config));
+            StartOptions { home, config, settings: Vec::new() }.find(&DataDir::new(&new))
+        };
+        let own = Some((config(&new), new.clone()));
+        assert_eq!(found(Some(&old), Some(&old)), own, "a copy of Patroni's");
+        assert_eq!(found(None, Some(&old)), own);
+        assert_eq!(found(Some(&old), Some(&etc)), own, "a copy of Debian's");
+        assert_eq!(found(Some(Path::new(".")), None), own);
+        point(&old, &new);
+        assert_eq!(found(Some(&old), None), Some((config(&old), old.clone())), "moved data");
     }
 }

@@ -8,10 +8,9 @@ use fsm::pgsettings::managed::why_refused;
 use fsm::pgsettings::secrecy::shown;
 use fsm::pgsettings::value::bool_of;
 use postgres::config::quote;
-use postgres::environment::{self, ServerVariables, VariableChanges};
+use postgres::environment::{self, ServerVariables, VariableChanges, VariableUse};
 use postgres::instance::ServerInstance;
 use postgres::layout::{self, ConfigDifference, ConfigLayout, DifferenceCause};
-use postgres::owner::is_foreign;
 use postgres::profile::{ParameterSource, ServerProfile};
 use program::causes::in_full;
 
@@ -46,7 +45,7 @@ impl AdoptionFindings {
         let loaded = running.map(ServerProfile::loaded);
         if let Some(file) = disk(|| layout.rules_changed_after(loaded?)) {
             self.hindrances.push(format!(
-                "{} was edited after the last reload, and the adoption would put that in force: review it, and reload PostgreSQL",
+                "{} has changed after the last reload (content, owner or mode), and the adoption would put it in force: review it, and reload PostgreSQL",
                 file.display()
             ));
         }
@@ -83,7 +82,7 @@ impl AdoptionFindings {
             Ok(variables) => {
                 let commands: Vec<_> = COMMANDS.into_iter().filter_map(value_of).collect();
                 let own = ServerVariables::of_keeper(&instance.owner);
-                self.judge_variables(&variables.beside(&own), &own, &commands.join("\n"));
+                self.judge_variables(&variables.beside(&own), &commands.join("\n"));
             }
             Err(error) => self.hindrances.push(in_full(&error)),
         }
@@ -135,12 +134,7 @@ impl AdoptionFindings {
         self.hindrances.push(hindrance);
     }
 
-    fn judge_variables(
-        &mut self,
-        changes: &VariableChanges,
-        own: &ServerVariables,
-        commands: &str,
-    ) {
+    fn judge_variables(&mut self, changes: &VariableChanges, commands: &str) {
         let kept: Vec<_> = changes.kept.0.keys().cloned().collect();
         for (names, effect) in [
             (
@@ -154,11 +148,13 @@ impl AdoptionFindings {
                 self.differences.push(format!("{effect} the variables {}", names.join(", ")));
             }
         }
-        for name in environment::needed_by(commands) {
-            let is_given = changes.kept.0.contains_key(name) || own.0.contains_key(name);
-            let remedy = if is_foreign(&name.into()) || !environment::is_of_server(name) {
-                "which the keeper does not pass on: write its value into that command"
-            } else if self.pid.is_none() && !is_given {
+        for VariableUse { name, is_optional } in environment::used_by(commands) {
+            let is_given = changes.kept.0.contains_key(name) || environment::is_passed_on(name);
+            let is_lost = changes.dropped.iter().any(|dropped| dropped == name)
+                || self.pid.is_some_and(|pid| disk(|| environment::ends_with_starter(pid, name)));
+            let remedy = if is_lost {
+                "which the keeper does not pass on: write its value into that command, or a call such as $(hostname) that yields it"
+            } else if self.pid.is_none() && !is_given && !is_optional {
                 "whose value is not known: start the server as usual first, or give the keeper that variable"
             } else {
                 continue;

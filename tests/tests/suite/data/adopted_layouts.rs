@@ -140,13 +140,14 @@ async fn drawn_ones_outlast_a_restart_a_clone_and_a_switchover() -> Result<()> {
 async fn a_difference_is_announced_or_stops_the_adoption() -> Result<()> {
     let cluster = TestCluster::builder().nodes(1).starting(&[]).start().await?;
     let node = cluster.node("node1")?;
-    node.init_by_hand("archive_command = 'push ${PGHOST}'")?;
-    node.start_by_hand_with("", &[("PGHOST", "/run")])?;
+    node.init_by_hand("archive_command = 'push ${PGHOST:-x} $SSH_TTY_2 $PPID'")?;
+    node.start_by_hand_with("", &[("PGHOST", "/run"), ("SSH_TTY_2", "x")])?;
     add(&node.pgdata().join("postgresql.conf"), "work_mem = 9MB\nmax_connections = 77")?;
     let (code, found) = check(node).await?;
     let [changes, hindrances] = ["changes", "hindrances"].map(|key| found[key].to_string());
     ensure!(code == 2 && hindrances.contains("work_mem from '4096' to '9216'"), "{found}");
-    ensure!(hindrances.contains("uses PGHOST"), "{found}");
+    let is_refused = |name: &str| hindrances.contains(&format!("uses {name}"));
+    ensure!(is_refused("PGHOST") && is_refused("SSH_TTY_2") && !is_refused("PPID"), "{found}");
     ensure!(changes.contains("max_connections from '100' to '77' at the next restart"), "{found}");
     ensure!(changes.contains("wal_log_hints from 'off' to 'on'"), "{found}");
 
@@ -214,7 +215,7 @@ async fn each_file_of_the_rules_that_was_not_reloaded_stops_the_adoption() -> Re
             add(&file(name), "# edited")?;
         }
         let (code, found) = check(node).await?;
-        let cause = format!("{name} was edited after");
+        let cause = format!("{name} has changed after");
         ensure!(code == 2 && found["hindrances"].to_string().contains(&cause), "{found}");
         node.stop_by_hand()?;
     }
@@ -222,7 +223,7 @@ async fn each_file_of_the_rules_that_was_not_reloaded_stops_the_adoption() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn variables_outlast_a_rewind_and_reach_no_backup() -> Result<()> {
+async fn variables_outlast_a_failover_and_reach_no_backup() -> Result<()> {
     let repository = BackupRepository::new()?;
     let builder = TestCluster::builder().untraced().starting(&[]);
     let cluster = builder.node(repository.options(1)?).node(repository.options(2)?).start().await?;
@@ -240,6 +241,15 @@ async fn variables_outlast_a_rewind_and_reach_no_backup() -> Result<()> {
         grep.args(["-rq", text]).arg(repository.path(1)).status().map(|status| status.success())
     };
     ensure!(has("shared_buffers")? && !has("only-on-the-hosts")?);
+
+    let starts = first.dir().join("starts");
+    add(&starts, "")?;
+    for node in cluster.nodes() {
+        let line = format!("echo \"$PGDATA $APP_KEY\" >> {}", starts.display());
+        add(&node.pgdata().join("pgsql_tmp/pgtandem.environment"), &line)?;
+    }
+    cluster.perform(&["backup", "verify"]).await?;
+    ensure!(fs::read_to_string(starts)?.contains("verify only-on-the-hosts"));
 
     first.kill_all()?;
     cluster
