@@ -150,6 +150,13 @@ impl<'a> FaultLab<'a> {
     }
 
     async fn admit_application(&mut self) -> Result<()> {
+        // `initdb` and the clones each have a limit of their own, since a busy host needs half of one for each.
+        until_ok("the first primary", async || {
+            let status = self.status(self.layout.desk()).await?;
+            ensure!(status.writable, "the phase is {}", status.phase);
+            Ok(())
+        })
+        .await?;
         let primary = self.host(self.primary_in(&self.settled().await?)?)?;
         self.desk()?.pgtandem(&["hba", "add", "host all all 10.0.0.0/24 trust"]).await?;
         let (sql, root) =
