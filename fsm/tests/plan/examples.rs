@@ -29,7 +29,8 @@ fn a_keeper_without_state_does_nothing() {
 #[test]
 fn a_standby_stays_secondary_while_its_parameters_are_written() {
     let secondary = |next| NodePlan { state: NodeState::Secondary, next };
-    let (reached, mut seen) = (secondary(NextAction::Reached), 0);
+    let reached = secondary(NextAction::Reached);
+    let mut seen = 0;
     let is_followed = |it: &goal::Assignment| it.goal.follows().is_some();
     for persisted in goals().iter().filter(|it| is_followed(it)).flat_map(memories) {
         let member = persisted

@@ -183,7 +183,8 @@ const PAUSE: std::time::Duration = std::time::Duration::from_secs(3);
 async fn an_only_node_outlasts_a_pause_of_its_restarted_keeper() -> Result<()> {
     let cluster = with_fencing_hook(1).await?;
     let primary = cluster.primary().await?;
-    let (session, workload) = (primary.sql().await?, cluster.workload().await?);
+    let session = primary.sql().await?;
+    let workload = cluster.workload().await?;
     cluster.monitor().kill()?;
     restart_until(primary, "wait for the barrier done").await?;
     primary.freeze_keeper()?;
@@ -198,7 +199,8 @@ async fn an_only_node_outlasts_a_pause_of_its_restarted_keeper() -> Result<()> {
 async fn a_slow_first_observation_does_not_use_up_the_claim() -> Result<()> {
     let cluster = with_fencing_hook(2).await?;
     let primary = cluster.primary().await?;
-    let (session, workload) = (primary.sql().await?, cluster.workload().await?);
+    let session = primary.sql().await?;
+    let workload = cluster.workload().await?;
     let delay_logins = async |seconds: u32| {
         session.run(&format!("alter system set pre_auth_delay = {seconds}")).await?;
         session.run("select pg_reload_conf()").await
