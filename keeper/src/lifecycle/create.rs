@@ -12,6 +12,7 @@ use crate::options::application::FirstApplication;
 use crate::pgconfig::ServerConfiguration;
 use crate::pgconfig::encryption::would_manage_encryption;
 use crate::pgconfig::inherited::add_settings;
+use crate::pgconfig::write::bring_in;
 use crate::roles::{self, superuser};
 use crate::server::LocalServer;
 use fsm::node::ManagedFile;
@@ -74,7 +75,7 @@ pub async fn initialise(
     pgconfig.configure(local, server, &ManagedFile::SEALED).await
 }
 
-/// Adopts an existing cluster: first the roles, then the files. The presence of the files shows that the adoption
+/// Adopts an existing cluster: first the roles, then the managed files. The presence of those shows that the adoption
 /// is complete.
 pub async fn adopt(
     local: &mut LocalMember,
@@ -85,6 +86,8 @@ pub async fn adopt(
     let roles = roles_sql(local, server)?;
     if server.running().is_none() {
         continuity.expect_any_server(local)?;
+        // A single-user server reads the configuration in the data directory, where Debian has none.
+        bring_in(local, server).await?;
         // After a crash it begins with a recovery, which another attempt would only repeat.
         server.instance().single_user(&roles, Duration::MAX).await?;
     } else {

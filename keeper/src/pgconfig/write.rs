@@ -126,7 +126,7 @@ pub fn admit_keeper(server: &mut LocalServer) -> Result<(), StepError> {
 
 /// Copies the configuration of an adopted cluster into the data directory if it is elsewhere. A running server is
 /// restarted only if it cannot be led to the new files.
-async fn bring_in(local: &LocalMember, server: &mut LocalServer) -> Result<(), StepError> {
+pub async fn bring_in(local: &LocalMember, server: &mut LocalServer) -> Result<(), StepError> {
     let (dir, owner) = (&server.instance().data_dir, &server.instance().owner);
     if read_managed(server).is_some() {
         // A template may have replaced the file that a server from before the adoption reads.

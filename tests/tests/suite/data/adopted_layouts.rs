@@ -11,7 +11,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use tests::harness::repository::BackupRepository;
 use tests::harness::sandbox::give_to_postgres;
-use tests::harness::{ClusterNode, TestCluster};
+use tests::harness::{ClusterNode, NodeOptions, TestCluster};
 
 const LINES: [&str; 9] = [
     "work_mem = 7MB",
@@ -262,5 +262,42 @@ async fn variables_outlast_a_failover_and_reach_no_backup() -> Result<()> {
     for node in cluster.nodes() {
         ensure!(observe(node).await? == before, "{}", node.name());
     }
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopped_servers_in_debians_layout_get_the_variables_of_their_files() -> Result<()> {
+    let cluster = TestCluster::builder().nodes(2).starting(&[]).start().await?;
+    let primary = cluster.node("node1")?;
+    let standby = cluster.node("node2")?;
+    primary.init_by_hand("archive_command = 'push $APP_BUCKET'")?;
+    primary.start_by_hand_with("", &[])?;
+    standby.follow_by_hand(primary)?;
+    for node in [standby, primary] {
+        node.stop_by_hand()?;
+        let etc = node.start_as_packaged()?;
+        node.stop_by_hand()?;
+        add(&etc.join("environment"), &format!("APP_BUCKET = 's3://a {}'", node.name()))?;
+    }
+    for node in [primary, standby] {
+        node.start_keeper()?;
+        cluster.settled().await?;
+        let seen = observe(node).await?;
+        ensure!(seen.contains(&format!("APP_BUCKET=s3://a {}", node.name())), "{seen:?}");
+    }
+    cluster.pass()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slots_that_logical_consumers_wait_for_stop_the_adoption() -> Result<()> {
+    let options = NodeOptions::default().with_versions(&[17])?;
+    let cluster = TestCluster::builder().node(options).starting(&[]).start().await?;
+    let node = cluster.node("node1")?;
+    node.init_by_hand("synchronized_standby_slots = 'former'")?;
+    node.start_by_hand_with("", &[])?;
+    let (code, found) = check(node).await?;
+    let cause = "synchronized_standby_slots names 'former'";
+    ensure!(code == 2 && found["hindrances"].to_string().contains(cause), "{found}");
+    node.stop_by_hand()?;
     cluster.pass()
 }
