@@ -275,9 +275,6 @@ docs-tutorial: setup tools ## Run the tutorial on a real cluster and write docs/
 docs-faults: setup tools ## Measure the outage of each lasting fault and write docs/reference/faults.md: ONLY=keeper-dead/primary,port
 	.ci/in-memory target/debug/faults $(addprefix --only ,$(ONLY))
 
-docs-site-session: setup tools ## Change the active site on real clusters and write docs/reference/site-session.md
-	target/debug/site_session
-
 docs-openapi: ## Write the schemas of openapi.json from the code
 	PGTANDEM_WRITE_OPENAPI=1 $(CARGO) test $(TESTED) --lib openapi::
 
