@@ -98,7 +98,7 @@ story_install() {
   within 60 t check || fail "$(t check)"
 }
 
-# The chart and the programs of 0.3.0 are upgraded under load, in a namespace of their own.
+# The chart and the programs of 0.5.0 are upgraded under load, in a namespace of their own.
 story_from_release() {
   local SITE=former password
   git -C "$ROOT" archive --prefix released/ 529b6513:deploy/chart | tar -x -C "$LAB"

@@ -38,7 +38,6 @@ async fn each_task_fails() -> Result<()> {
     let builder = TestCluster::builder().untraced().logging_everything();
     let builder = builder.node(repository.options(1)?).node(options);
     let cluster = builder.starting(&[1, 2]).start().await?;
-    // A standby, since a primary is stopped if its keeper is away for longer than its lease.
     let node = cluster.node("node2")?;
     let monitor = cluster.monitor();
     let postmaster = node.postmaster()?;
