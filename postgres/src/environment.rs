@@ -8,6 +8,7 @@
 use crate::durable::{self, DurableError};
 use crate::instance::ServerInstance;
 use crate::owner::{SystemUser, is_foreign};
+use crate::programs::PostgresProgram;
 use crate::{hold, process};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -112,12 +113,31 @@ pub fn write(instance: &ServerInstance, content: &[u8]) -> Result<(), DurableErr
 
 /// The command of a program that becomes the postmaster.
 pub(crate) fn server_command(instance: &ServerInstance, program: impl AsRef<OsStr>) -> Command {
+    with_variables(instance, program.as_ref(), WITH_FILE, |it| instance.owner.session_command(it))
+}
+
+/// The command of a `postgres` that loads the server's libraries and ends, with messages in English. Those of the shell
+/// are dropped, since they may show a value.
+pub(crate) fn brief_server_command(instance: &ServerInstance) -> Command {
+    let program = instance.programs.path(PostgresProgram::Postgres);
+    let script = format!("exec 3>&2 2>/dev/null; {WITH_FILE} 2>&3 3>&-");
+    let mut command =
+        with_variables(instance, program.as_os_str(), &script, |it| instance.owner.command(it));
+    command.env("LC_ALL", "C").kill_on_drop(true);
+    command
+}
+
+fn with_variables(
+    instance: &ServerInstance,
+    program: &OsStr,
+    script: &str,
+    new_command: impl FnOnce(&OsStr) -> Command,
+) -> Command {
     let file = instance.data_dir.join(FILE);
     let has_file = file.exists();
-    let first = if has_file { "/bin/sh".as_ref() } else { program.as_ref() };
-    let mut command = instance.owner.session_command(first);
+    let mut command = new_command(if has_file { "/bin/sh".as_ref() } else { program });
     if has_file {
-        command.args(["-c", WITH_FILE]).arg(file).arg(program);
+        command.args(["-c", script]).arg(file).arg(program);
     }
     // `pg_ctl` and a login set these too, and commands of the server rely on that.
     command.env("PGDATA", instance.data_dir.path());

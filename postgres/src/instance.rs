@@ -6,6 +6,7 @@
 use crate::control::{ControlData, ControlError};
 use crate::datadir::DataDir;
 use crate::durable::DurableError;
+use crate::environment::brief_server_command;
 use crate::owner::SystemUser;
 use crate::programs::{PostgresProgram, ProgramDirectory};
 use crate::run::{self, ProgramError, ProgramOutput};
@@ -172,7 +173,7 @@ impl ServerInstance {
         sql: &str,
         limit: Duration,
     ) -> Result<(), InstanceError> {
-        let mut command = run::command(self, PostgresProgram::Postgres);
+        let mut command = brief_server_command(self);
         command.arg("--single").arg("-j").arg("-D").arg(self.data_dir.path());
         for setting in SINGLE_USER_SETTINGS {
             command.args(["-c", setting]);
@@ -191,7 +192,7 @@ impl ServerInstance {
     /// and the lock file in it. The server must be stopped. The query is for a setting whose value is available only
     /// after all these checks (`PostmasterMain` in PostgreSQL's postmaster.c).
     pub async fn check_start(&self) -> Result<(), ProgramError> {
-        let mut command = run::command(self, PostgresProgram::Postgres);
+        let mut command = brief_server_command(self);
         command.arg("-C").arg("shared_memory_size").arg("-D").arg(self.data_dir.path());
         run::run(command, PostgresProgram::Postgres, "", CHECK_LIMIT).await.map(drop)
     }

@@ -3,12 +3,12 @@
 use crate::harness::{LIMIT, SUPERUSER, TestPlace, configure, connect, eventually, start, stop};
 use postgres::control::ClusterState;
 use postgres::datadir::DirectoryContents;
-use postgres::hba;
 use postgres::pidfile::PidStatus;
 use postgres::postmaster::{Postmaster, PostmasterError, ServerSignal, end_children};
 use postgres::process::{self, ProcessHandle};
 use postgres::programs::{PostgresProgram, ServerVersion};
 use postgres::session::{PostgresSession, SessionError, SessionTarget};
+use postgres::{environment, hba};
 use std::time::Duration;
 
 #[tokio::test]
@@ -62,6 +62,21 @@ async fn a_reload_does_not_end_a_starting_server() {
     }
     server.wait_ready(LIMIT).await.unwrap();
     stop(&server, ServerSignal::FastStop).await;
+}
+
+/// A preloaded library may need a variable, such as a key.
+#[tokio::test]
+async fn a_server_that_runs_briefly_has_the_adopted_variables_and_shows_none() {
+    let place = TestPlace::new();
+    let instance = place.cluster("a").await;
+    let needs_key = r#"COPY (SELECT WHERE false) TO PROGRAM 'test "$APP_KEY" = secret';"#;
+    instance.single_user(needs_key, LIMIT).await.unwrap_err();
+    environment::write(&instance, b"APP_KEY=secret\n").unwrap();
+    instance.single_user(needs_key, LIMIT).await.unwrap();
+    instance.check_start().await.unwrap();
+    environment::write(&instance, b"APP_KEY=a secret\nPGDATESTYLE=never\n").unwrap();
+    let refusal = instance.check_start().await.unwrap_err().to_string();
+    assert!(refusal.contains("never") && !refusal.contains("secret"), "{refusal}");
 }
 
 /// Errors of the server itself are distinguished from errors in its data.
