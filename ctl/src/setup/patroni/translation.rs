@@ -123,7 +123,7 @@ impl PatroniCluster {
         }
         match self.members.iter().find(|it| !it.is_running()) {
             Some(it) => Err(format!(
-                "{} is '{}' in `patronictl list`: repair or remove it",
+                "{} is '{}' in `patronictl list`: wait until it runs, or repair or remove it",
                 it.member, it.state
             )),
             None => Ok(()),

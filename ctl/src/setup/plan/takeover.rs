@@ -105,7 +105,9 @@ fn check_members(
             other.member
         )
     } else if let Some((name, _)) = options.members().into_iter().find(|it| on(it.1).is_none()) {
-        format!("{name} does not run in `patronictl list`: repair it, or remove it from hosts")
+        format!(
+            "{name} does not run in `patronictl list`: wait until it runs, repair it, or remove it from hosts"
+        )
     } else {
         return Ok(());
     };
