@@ -1,7 +1,7 @@
 //! Elections compared with the definition of the promise: an elected node has every record that may have been
 //! acknowledged.
 
-use crate::group::node;
+use crate::group::{healthy, node, primary};
 use fsm::group::GroupSnapshot;
 use fsm::group::election::{ElectionChoice, ElectionWait, choose, covers};
 use fsm::group::goals::{goal_of, lease};
@@ -565,4 +565,26 @@ fn a_primary_that_hands_over_keeps_its_lease_until_it_has_stopped() {
         ..election()
     });
     assert_eq!(leases(&record), [false, false]);
+}
+
+/// After a loss of the network the primary returns first, and needs longer than `restart-budget` for its start. Failure
+/// detection has restarted, so its standbys do not count as dead yet.
+#[test]
+fn a_primary_that_is_slow_to_start_is_replaced_only_by_a_standby_that_reports() {
+    let world = healthy(3);
+    let now = sim::at(world.now + 8000);
+    let mut view = GroupView::clone(&world.monitor.view);
+    view.woke(now.mono);
+    let evidence = view.nodes.get_mut(&primary(&world)).unwrap();
+    evidence.reported_at = now.mono;
+    evidence.report.as_mut().unwrap().failed = Some("it has been down for 1.1 s".to_owned());
+    let begins_election = |view: &GroupView| {
+        let group = GroupSnapshot::new(&world.monitor.record, view, now);
+        fsm::rules::step(&group, 0).is_some_and(|step| step.record.phase.election().is_some())
+    };
+    assert!(!begins_election(&view));
+    for evidence in view.nodes.values_mut() {
+        evidence.reported_at = now.mono;
+    }
+    assert!(begins_election(&view));
 }

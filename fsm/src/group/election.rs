@@ -4,7 +4,7 @@
 use super::accepted_timeline;
 use super::choice::choose_with_loss;
 pub use super::choice::{ElectionChoice, ElectionWait};
-use super::eligibility::{NodeJob, disk_full, has_data, has_old_data};
+use super::eligibility::{NodeJob, disk_full, has_data, has_old_data, silent};
 use super::loss_limit;
 use super::positions::{is_set_back, min_position};
 use super::ranking::{CandidateRank, candidacy, rank};
@@ -68,7 +68,13 @@ impl GroupSnapshot<'_> {
         let successors = self.successors();
         // With a full disk the next primary would fail for the same reason and be replaced as well.
         let needs_space = self.is_primary_short_of_space();
+        // A primary that is only slow to start would be stopped for nodes that may still be cut off.
+        let own = self.record.primary.and_then(|id| self.report(id));
+        let may_return = own.is_some_and(|report| report.failed.is_some());
         let has_candidate = successors.keys().any(|id| {
+            if may_return && silent(self, *id).is_some() {
+                return false;
+            }
             let is_asked_for = preferred.is_none_or(|wanted| wanted == *id);
             let is_of_use = !needs_space || disk_full(self, *id).is_none();
             is_asked_for && is_of_use && self.is_eligible(*id, candidacy(*id, preferred))
