@@ -72,8 +72,16 @@ async fn restarts_by_hand() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
     let workload = cluster.workload().await?;
     let before = cluster.settled().await?;
+    let primary = cluster.primary().await?;
     for _ in 0..=fsm::node::crashes::RESTARTS {
-        cluster.primary().await?.restart_postgres().await?;
+        let logged = primary.keeper_log()?.len();
+        primary.restart_postgres().await?;
+        // The keeper closes the server for a moment when it has found it, which may be after the first commits.
+        eventually("the keeper to confirm the new server", DEADLINE, async || {
+            let log = primary.keeper_log()?.split_off(logged);
+            Ok(if log.contains("wait for the barrier done") { Ok(()) } else { Err(log) })
+        })
+        .await?;
         workload.goes_on().await?;
         let after = cluster.settled().await?;
         ensure!(after.epoch == before.epoch, "the primary was replaced");
