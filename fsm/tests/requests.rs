@@ -1,6 +1,6 @@
 //! Replies to operators' requests: refusals with their codes and texts, and requests for an existing state.
 
-use crate::group::{ask, done, healthy, name, primary, standbys};
+use crate::group::{ask, done, healthy, name, primary, run_for, set_formation, standbys};
 use fsm::group::GroupSnapshot;
 use fsm::group::{GroupPhase, GroupRecord, GroupView};
 use fsm::requests::{RequestReply, apply};
@@ -555,4 +555,27 @@ fn a_pause_withholds_elections() {
         fsm::rules::step(&GroupSnapshot::new(&world.monitor.record, &view, at(world.now)), 0)
             .unwrap();
     assert!(begun.record.phase.election().is_some());
+}
+
+/// A primary that is cut off from the monitor serves by the promises of its standbys, and what it has written since is
+/// unknown. A request would end those promises, and could elect no node.
+#[test]
+fn a_silent_primary_is_not_stopped_for_an_election_that_cannot_end() {
+    let mut world = world();
+    set_formation(&mut world, "max-data-loss", "16MB");
+    run_for(&mut world, 5);
+    let standbys = standbys(&world);
+    world.now += 8000;
+    let now = at(world.now).mono;
+    let view = world.monitor.view_mut();
+    view.written = None;
+    for id in &standbys {
+        view.nodes.get_mut(id).unwrap().reported_at = now;
+    }
+    let failover = OperatorAction::Failover { allow_data_loss: false, fenced: false };
+    let named = switchover(Some(name(&world, standbys[0])));
+    for action in [failover, switchover(None), named] {
+        let refusal = ask(&world, &action).unwrap_err().message;
+        assert!(refusal.contains("--allow-data-loss"), "{action:?}: {refusal}");
+    }
 }

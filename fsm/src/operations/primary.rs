@@ -45,12 +45,16 @@ impl RequestContext<'_> {
         let can_drain = |id: NodeId| !self.group.is_dead(id) && self.is_whole(id);
         let without_primary = self.skips_drain(kind);
         let drain = record.primary.is_some_and(can_drain) && !without_primary;
-        if !drain {
+        // A silent primary loses its right to serve by the request, and may never report where its log ends.
+        let is_silent = record.primary.is_some_and(|id| self.group.silence(id).is_some());
+        if !drain || is_silent {
             self.could_elect(target)?;
-        } else if let Some((id, node)) = target {
-            self.check(id, node, NodeJob::SwitchoverTarget)?;
-        } else {
-            self.has_switchover_target()?;
+        }
+        if drain {
+            match target {
+                Some((id, node)) => self.check(id, node, NodeJob::SwitchoverTarget)?,
+                None => self.has_switchover_target()?,
+            }
         }
         let target = target.map(|(id, _)| id);
         let begun = permit.begin(kind, target);
