@@ -154,7 +154,9 @@ fn explanation(state: &KeeperState, document: &Value) -> Option<String> {
         }
         None => "",
     };
-    Some(format!("{cause}: start a monitor{other_way}"))
+    Some(format!(
+        "{cause}: if a monitor runs, repair this host's path to it; otherwise start a monitor{other_way}"
+    ))
 }
 
 /// The name of the node. Its ID alone could be mistaken for a name.
