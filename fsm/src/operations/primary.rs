@@ -45,16 +45,10 @@ impl RequestContext<'_> {
         let can_drain = |id: NodeId| !self.group.is_dead(id) && self.is_whole(id);
         let without_primary = self.skips_drain(kind);
         let drain = record.primary.is_some_and(can_drain) && !without_primary;
-        // A silent primary loses its right to serve by the request, and may never report where its log ends.
-        let is_silent = record.primary.is_some_and(|id| self.group.silence(id).is_some());
-        if !drain || is_silent {
-            self.could_elect(target)?;
-        }
         if drain {
-            match target {
-                Some((id, node)) => self.check(id, node, NodeJob::SwitchoverTarget)?,
-                None => self.has_switchover_target()?,
-            }
+            self.may_drain_for(target)?;
+        } else {
+            self.could_elect(target)?;
         }
         let target = target.map(|(id, _)| id);
         let begun = permit.begin(kind, target);
@@ -111,7 +105,22 @@ impl RequestContext<'_> {
         self.group.ids().any(is_able)
     }
 
-    pub(super) fn has_switchover_target(&self) -> Result<(), ApiError> {
+    /// Refuses to stop the primary unless the named node, or else any node, will take over.
+    pub(super) fn may_drain_for(
+        &self,
+        target: Option<(NodeId, &NodeRecord)>,
+    ) -> Result<(), ApiError> {
+        // A silent primary loses its right to serve by the request, and may never report where its log ends.
+        if self.group.record.primary.is_some_and(|id| self.group.silence(id).is_some()) {
+            self.could_elect(target)?;
+        }
+        match target {
+            Some((id, node)) => self.check(id, node, NodeJob::SwitchoverTarget),
+            None => self.has_switchover_target(),
+        }
+    }
+
+    fn has_switchover_target(&self) -> Result<(), ApiError> {
         if self.can_hand_over() {
             return Ok(());
         }
