@@ -23,11 +23,14 @@ impl Serialize for KeeperState {
         // The claim of a former primary has no effect.
         let is_primary = self.persisted.as_ref().is_some_and(PersistedState::is_primary);
         let lease = if is_primary { self.right.lease } else { LeaseStanding::Confirmed };
-        // A keeper of 0.5.0 ignores `format` and `right`. It rejects the file if this field is no boolean.
-        if let Value::Object(fields) = &mut stored
-            && (StoredRight { lease, ..self.right }) != StoredRight::default()
-        {
-            fields.insert("claimed".to_owned(), "see right".into());
+        let StoredRight { lease: _, waiver, fenced_at, may_have_promised } = self.right;
+        // A keeper of 0.5.0 ignores `format` and `right`. It rejects the file if `claimed` is no boolean.
+        if let Value::Object(fields) = &mut stored {
+            fields.insert("fenced_at".to_owned(), json!(fenced_at));
+            fields.insert("may_have_promised".to_owned(), may_have_promised.into());
+            if (lease, waiver) != (LeaseStanding::Confirmed, LeaseWaiver::None) {
+                fields.insert("claimed".to_owned(), "see right".into());
+            }
         }
         stored.serialize(serializer)
     }
@@ -93,7 +96,8 @@ mod tests {
                 assert_eq!(open(stored.clone()), state);
                 let right = expected.remove("right").unwrap();
                 assert_eq!(serde_json::from_value::<StoredRight>(right).unwrap(), state.right);
-                stored.retain(|name, _| !["format", "right", "claimed"].contains(&name.as_str()));
+                let of_right = ["format", "right", "claimed", "fenced_at", "may_have_promised"];
+                stored.retain(|name, _| !of_right.contains(&name.as_str()));
                 assert_eq!(stored, expected, "{release}");
             }
         }
@@ -108,6 +112,18 @@ mod tests {
             state.right.claim();
             assert_eq!(json!(state).get("claimed").is_some_and(Value::is_string), is_rejected);
         }
+    }
+
+    /// These two outlast the outage that has set them, and must not prevent a downgrade for good.
+    #[test]
+    fn the_last_release_reads_the_marks_of_a_past_outage() {
+        let mut state = open(released("529b6513", "node1"));
+        let fenced_at = "2027-01-05T10:00:00Z".parse().ok();
+        state.right = StoredRight { fenced_at, may_have_promised: true, ..StoredRight::default() };
+        let mut stored: StoredFields = serde_json::from_value(json!(state)).unwrap();
+        stored.retain(|name, _| !["format", "right"].contains(&name.as_str()));
+        assert_eq!(stored.get("claimed"), None);
+        assert_eq!(open(stored), state);
     }
 
     #[test]
