@@ -1,7 +1,7 @@
 //! Elections compared with the definition of the promise: an elected node has every record that may have been
 //! acknowledged.
 
-use crate::group::{healthy, node, primary};
+use crate::group::{healthy, node, primary, standbys};
 use fsm::group::GroupSnapshot;
 use fsm::group::election::{ElectionChoice, ElectionWait, choose, covers};
 use fsm::group::goals::{goal_of, lease};
@@ -582,9 +582,10 @@ fn a_primary_that_is_slow_to_start_is_replaced_only_by_a_standby_that_reports() 
         let group = GroupSnapshot::new(&world.monitor.record, view, now);
         fsm::rules::step(&group, 0).is_some_and(|step| step.record.phase.election().is_some())
     };
-    assert!(!begins_election(&view));
-    for evidence in view.nodes.values_mut() {
-        evidence.reported_at = now.mono;
+    // One standby is a candidate, but the election needs both as witnesses.
+    for id in standbys(&world) {
+        assert!(!begins_election(&view));
+        view.nodes.get_mut(&id).unwrap().reported_at = now.mono;
     }
     assert!(begins_election(&view));
 }

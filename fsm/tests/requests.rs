@@ -605,3 +605,16 @@ fn an_election_that_waits_for_a_silent_primary_names_the_remedy() {
     let first = fsm::explain::blockers(&group).remove(0);
     assert!(first.text.contains("--allow-data-loss"), "{first:?}");
 }
+
+/// The servers commit without their keepers. One sealed standby of `ANY 1 (a, b)` elects no node.
+#[test]
+fn a_silent_primary_is_not_stopped_for_a_silent_witness() {
+    let mut world = world();
+    let reporting = standbys(&world)[0];
+    world.now += 8000;
+    let now = at(world.now).mono;
+    world.monitor.view_mut().nodes.get_mut(&reporting).unwrap().reported_at = now;
+    let refusal = ask(&world, &switchover(None)).unwrap_err().message;
+    let own = name(&world, primary(&world));
+    assert!(refusal.starts_with(&format!("the keeper of {own} does not report")), "{refusal}");
+}

@@ -111,13 +111,30 @@ impl RequestContext<'_> {
         target: Option<(NodeId, &NodeRecord)>,
     ) -> Result<(), ApiError> {
         // A silent primary loses its right to serve by the request, and may never report where its log ends.
-        if self.group.record.primary.is_some_and(|id| self.group.silence(id).is_some()) {
-            self.could_elect(target)?;
+        if let Err(mut refusal) = self.has_reporting_primary()
+            && !self.group.could_elect_by_reporting_nodes(target.map(|(id, _)| id))
+        {
+            if let Err(cause) = self.could_elect(target) {
+                refusal.message += &format!("; without it, {}", cause.message);
+            }
+            return Err(refusal);
         }
         match target {
             Some((id, node)) => self.check(id, node, NodeJob::SwitchoverTarget),
             None => self.has_switchover_target(),
         }
+    }
+
+    pub(super) fn has_reporting_primary(&self) -> Result<(), ApiError> {
+        let record = self.group.record;
+        let Some(id) = record.primary.filter(|id| self.group.is_unheard(*id)) else {
+            return Ok(());
+        };
+        let message = format!(
+            "the keeper of {} does not report, so it cannot hand over: start it, or check its path to the monitors",
+            record.name_of(id)
+        );
+        Err(ApiError::new(ErrorReason::NoCandidate, message))
     }
 
     fn has_switchover_target(&self) -> Result<(), ApiError> {

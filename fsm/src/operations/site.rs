@@ -104,6 +104,7 @@ impl RequestContext<'_> {
         }
         let permit = self.group.permit(WantedWork::TurnEnd)?;
         self.has_primary()?;
+        self.has_reporting_primary()?;
         self.archives()?;
         let mut next = begin_draining(&permit.begin(kind, None), kind.name(), None);
         if let GroupPhase::Electing(election) = &mut next.phase {
@@ -125,12 +126,6 @@ impl RequestContext<'_> {
             ));
         };
         self.needs_this_release()?;
-        if group.silence(primary).is_some() {
-            return refused(&format!(
-                "the keeper of {} does not report, so it cannot hand over; see `pgtandem explain`",
-                group.record.name_of(primary)
-            ));
-        }
         let seen = group.site_report(primary).and_then(|report| report.other.as_ref());
         if let Some(why) = group.other_site_unable() {
             return refused(&why);
