@@ -45,7 +45,7 @@ pub mod pair;
 pub mod place;
 pub mod ports;
 pub mod process;
-pub(crate) mod programs;
+pub mod programs;
 pub mod repository;
 pub mod roles;
 pub mod sandbox;

@@ -144,19 +144,13 @@ pub fn ask_again(dir: &DataDir) -> io::Result<()> {
 /// Marks segments that have no status file because they were not received completely. If the records of one do reach its
 /// end, or a switch to the next segment, a standby continues with the next one. PostgreSQL would then archive this one
 /// only when it wants to remove it, long after later ones. `before`: only segments with a lower number. Blocks on the disk.
-pub fn ask_about_unmarked(
-    dir: &DataDir,
-    before: Option<&str>,
-    owner: &SystemUser,
-) -> io::Result<()> {
+pub fn ask_about_unmarked(dir: &DataDir, before: &str, owner: &SystemUser) -> io::Result<()> {
     for entry in fs::read_dir(dir.wal_dir())? {
         let name = entry?.file_name();
         let segment = name
             .to_str()
             .filter(|name| name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit()));
-        let is_wanted =
-            |segment: &&str| before.is_none_or(|before| segment.get(8..) < Some(before));
-        if let Some(segment) = segment.filter(is_wanted) {
+        if let Some(segment) = segment.filter(|segment| segment.get(8..) < Some(before)) {
             ask_about(dir, segment, owner)?;
         }
     }
@@ -228,9 +222,9 @@ mod tests {
         for name in ["000000010000000000000001", "000000010000000000000002", "00000003.history"] {
             fs::write(dir.wal_dir().join(name), "").unwrap();
         }
-        ask_about_unmarked(&dir, Some("0000000000000002"), &SystemUser::current()).unwrap();
+        ask_about_unmarked(&dir, "0000000000000002", &SystemUser::current()).unwrap();
         assert_eq!(observe(&dir).unwrap().waiting, 2);
-        ask_about_unmarked(&dir, None, &SystemUser::current()).unwrap();
+        ask_about_unmarked(&dir, "0000000000000003", &SystemUser::current()).unwrap();
         assert_eq!(observe(&dir).unwrap().waiting, 3);
         assert!(status.join("000000010000000000000002.ready").exists());
         for (name, waiting) in [("00000003.history", 4), ("00000003.history", 4), ("missing", 4)] {

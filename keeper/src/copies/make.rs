@@ -11,7 +11,7 @@ use super::job::JobResult;
 use super::own_files::SavedFiles;
 use super::thin_link::ThinLink;
 use super::{logs, staging, sync, unarchived};
-use crate::archive::queue::{ask_about_unmarked, ask_again};
+use crate::archive::queue::ask_again;
 use crate::disk::disk_in_task;
 use crate::engine::catalog;
 use crate::limits::SQL_LIMIT;
@@ -305,13 +305,9 @@ impl CopyTask {
         }
         copy.data_dir.set_standby(&copy.owner)?;
         if self.request.archive.is_some() && self.primary.is_some() {
-            let (dir, owner, whole) =
-                (copy.data_dir.clone(), copy.owner.clone(), way.is_of_the_primary());
-            disk_in_task(move || {
-                ask_again(&dir)?;
-                if whole { ask_about_unmarked(&dir, None, &owner) } else { Ok(()) }
-            })
-            .await?;
+            // The last segment gets no mark, since it may be incomplete. A promotion marks it if it is whole.
+            let dir = copy.data_dir.clone();
+            disk_in_task(move || ask_again(&dir)).await?;
             self.bring_unarchived().await?;
         }
         copy.data_dir.admit_group()?;

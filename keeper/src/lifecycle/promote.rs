@@ -194,8 +194,7 @@ fn keep_for_archive(local: &LocalMember, server: &LocalServer, segment_size: u64
     };
     let before = segment::number(end, segment_size);
     let instance = server.instance();
-    let marked =
-        disk(|| queue::ask_about_unmarked(&instance.data_dir, Some(&before), &instance.owner));
+    let marked = disk(|| queue::ask_about_unmarked(&instance.data_dir, &before, &instance.owner));
     if let Err(error) = marked {
         tracing::warn!("cannot mark the segments that were not received completely: {error}");
     }

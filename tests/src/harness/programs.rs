@@ -1,4 +1,4 @@
-//! The directory in which keepers and monitors find PostgreSQL: links to its programs, with another `initdb`.
+//! The directory in which keepers and monitors find PostgreSQL: links to its programs, of which one is replaced.
 
 use super::binaries;
 use super::sandbox::{give_to_postgres, test_dir};
@@ -16,7 +16,7 @@ pub(super) fn prefer_quick_initdb(command: &mut Command) -> Result<()> {
     let Ok(initdb) = binaries::ours("quick-initdb") else { return Ok(()) };
     let path = std::env::var_os("PATH").unwrap_or_default();
     let real = binaries::postgres("postgres")?.with_file_name("");
-    let quick = links(&real, &initdb, |path| symlink(&initdb, path))?;
+    let quick = links(&real, "initdb", &initdb, |path| symlink(&initdb, path))?;
     let dirs = std::iter::once(quick).chain(std::env::split_paths(&path));
     command.env("PATH", std::env::join_paths(dirs)?);
     Ok(())
@@ -26,8 +26,13 @@ pub(super) fn prefer_quick_initdb(command: &mut Command) -> Result<()> {
 pub(crate) fn with_segment_size(real: &Path, megabytes: u32) -> Result<PathBuf> {
     let script =
         format!("#!/bin/sh\nexec '{}/initdb' \"$@\" --wal-segsize={megabytes}\n", real.display());
-    links(real, &script, |path| {
-        fs::write(path, &script)?;
+    with_script(real, "initdb", &script)
+}
+
+/// These programs, with a script in place of one.
+pub fn with_script(real: &Path, program: &str, script: &str) -> Result<PathBuf> {
+    links(real, program, &script, |path| {
+        fs::write(path, script)?;
         fs::set_permissions(path, Permissions::from_mode(0o755))
     })
 }
@@ -35,8 +40,9 @@ pub(crate) fn with_segment_size(real: &Path, megabytes: u32) -> Result<PathBuf> 
 /// All tests of a run share the directory of one `key`.
 fn links(
     real: &Path,
+    replaced: &str,
     key: &impl Hash,
-    create_initdb: impl FnOnce(&Path) -> io::Result<()>,
+    create: impl FnOnce(&Path) -> io::Result<()>,
 ) -> Result<PathBuf> {
     let mut hasher = DefaultHasher::new();
     (real, key).hash(&mut hasher);
@@ -47,11 +53,11 @@ fn links(
     let draft = tempfile::tempdir_in(test_dir())?;
     for entry in fs::read_dir(real)? {
         let name = entry?.file_name();
-        if name != "initdb" {
+        if name != replaced {
             symlink(real.join(&name), draft.path().join(name))?;
         }
     }
-    create_initdb(&draft.path().join("initdb"))?;
+    create(&draft.path().join(replaced))?;
     fs::set_permissions(draft.path(), Permissions::from_mode(0o755))?;
     give_to_postgres(draft.path())?;
     match fs::rename(draft.path(), &dir) {

@@ -5,10 +5,11 @@ use crate::archive::complete_archive::{backed_up, fill, gate, has_all, warns};
 use anyhow::{Context as _, Result, ensure};
 use shared::api::{GroupStatus, HealthLevel, PhaseKind};
 use std::fs;
-use tests::harness::repository::{BackupRepository, is_segment};
+use tests::harness::programs::with_script;
+use tests::harness::repository::{ArchiveDirectory, BackupRepository, is_segment};
 use tests::harness::sandbox::give_to_postgres;
 use tests::harness::wait::{DEADLINE, eventually};
-use tests::harness::{ClusterNode, NodeOptions, TestCluster};
+use tests::harness::{ClusterNode, NodeOptions, TestCluster, binaries};
 
 async fn archived_by(repository: &BackupRepository, nodes: usize) -> Result<TestCluster> {
     let mut builder = TestCluster::builder();
@@ -77,6 +78,32 @@ async fn a_second_partial_segment_does_not_stop_the_archive() -> Result<()> {
     })
     .await?;
     cluster.checks().accepting_loss().logs_only()
+}
+
+/// The WAL stream of a slow clone runs past the end of its backup, into a segment that the primary still writes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_segment_of_a_clone_is_archived_as_partial() -> Result<()> {
+    let real = binaries::postgres("pg_basebackup")?;
+    let script = format!(
+        r#"#!/bin/sh
+'{}' "$@" || exit
+while [ $# -gt 1 ] && [ "$1" != -D ]; do shift; done
+[ "$1" = -D ] && cd "$2/pg_wal" || exit 0
+last=$(ls | grep -E '^[0-9A-F]{{24}}$' | tail -n 1)
+truncate --reference "$last" "$(printf 0000000100000000%08X $((0x${{last#0000000100000000}} + 1)))"
+"#,
+        real.display()
+    );
+    let bin_dir = Some(with_script(&real.with_file_name(""), "pg_basebackup", &script)?);
+    let archive = ArchiveDirectory::new()?;
+    let builder = TestCluster::builder().node(archive.options());
+    let builder = builder.node(NodeOptions { bin_dir, ..archive.options() });
+    let cluster = builder.starting(&[1, 2]).start().await?;
+    let first = cluster.primary().await?;
+    let partial = format!("{}.partial", write_everywhere(first).await?);
+    first.kill_all()?;
+    has_all("the partial segment", || archive.files(), &[partial]).await?;
+    cluster.checks().logs_only()
 }
 
 /// pgBackRest ends with "not there" if the second repository lacks a file and the first cannot be read.
