@@ -71,6 +71,7 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
             "last_contact_ms": live.as_ref().map(|live| at(live, "/monitor/last_contact_ms")),
             "last_contact_at": live.as_ref().and_then(last_contact),
             "reachable": live.as_ref().map(|live| at(live, "/monitor/reachable")),
+            "error": live.as_ref().map(|live| at(live, "/monitor/error")),
             "attached": (!attachment.monitors.is_empty()).then_some(&attachment.monitors),
             "detached": attachment.detached,
             "lease_suspended": state.right.waiver != LeaseWaiver::None,
@@ -103,6 +104,8 @@ pub(crate) fn show(local: &LocalOptions, as_json: bool) -> Result<ExitCode, ApiE
             say(&format!(
                 "detached since {since}: this node reports to no monitor until `pgtandem-keeper attach --monitor URL`"
             ));
+        } else if let Some(error) = at(&document, "/monitor/error").as_str() {
+            say(&format!("the last report to a monitor failed: {error}"));
         }
         explanation(&state, &document).into_iter().chain(warnings(&report)).for_each(|it| say(&it));
     }

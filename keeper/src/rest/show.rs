@@ -92,6 +92,7 @@ pub(super) fn node(snapshot: &NodeSnapshot, key: Option<&String>) -> Response {
     let link_state = &snapshot.link_state;
     let contact = link_state.at.map(|at| snapshot.now.since(at));
     let reachable = link_state.unreachable.is_none() && link_state.answer.is_some();
+    let error = if is_owner { link_state.unreachable.as_ref() } else { None };
     Json(json!({
         "name": snapshot.name,
         "node_id": snapshot.id,
@@ -101,7 +102,7 @@ pub(super) fn node(snapshot: &NodeSnapshot, key: Option<&String>) -> Response {
         "look_age_ms": snapshot.look_age_ms(),
         "lag_bytes": if snapshot.is_replica() { snapshot.lag(LagOrigin::Apply) } else { None },
         "goal_state": snapshot.assignment().map(|assigned| assigned.goal_state),
-        "monitor": { "reachable": reachable, "last_contact_ms": contact },
+        "monitor": { "reachable": reachable, "last_contact_ms": contact, "error": error },
         "serves": snapshot.is_primary(),
         "right": snapshot.right,
         "attachment": {
