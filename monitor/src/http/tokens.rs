@@ -71,8 +71,8 @@ pub(super) async fn rotate_passwords(
     let formation: FormationId = path.parse("formation")?;
     let wanted = if body.is_empty() { RotatePasswords::default() } else { parse_body(&body)? };
     service.rotate_passwords(&formation, wanted).await?;
-    let by = requester.describe().unwrap_or_default();
-    tracing::info!(formation.id = %formation, "the roles get new passwords, on the request of {by}");
+    let by = requester.describe();
+    tracing::info!(formation.id = %formation, requester = by, "the roles get new passwords");
     passwords(service, path).await
 }
 
