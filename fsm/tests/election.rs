@@ -408,6 +408,21 @@ fn an_election_with_loss_waits_for_a_node_that_replays_more_wal() {
     }
 }
 
+/// Its PostgreSQL still answers, so it is not dead. Its last report has a backlog for good.
+#[test]
+fn an_election_with_loss_does_not_wait_for_the_replay_of_a_silent_keeper() {
+    let kind = ElectionKind::WithLoss(LossAccepted { fenced: true });
+    let mut peers = peers(&[(5, 50), (4, 50), (5, 50)]);
+    (peers[0].alive, peers[0].sealed, peers[2].sealed) = (false, false, false);
+    let (record, mut view) = (record(&peers, vec![spec(1, 0, [].into())]), view(&peers));
+    let evidence = view.nodes.get_mut(&NodeId(3)).unwrap();
+    evidence.report.as_mut().unwrap().backlog = Some(ReplayBacklog { bytes: 100, ms: 1 });
+    evidence.reported_at = Millis(NOW - 10_000);
+    let group = GroupSnapshot::new(&record, &view, now());
+    let choice = choose(&group, &ElectionState { kind, ..election() }, 0);
+    assert_eq!(elected(&choice), Some(NodeId(2)));
+}
+
 #[test]
 fn an_election_waits_for_the_start_of_a_witness_that_it_would_otherwise_lose_or_promote() {
     let with_loss = ElectionKind::WithLoss(LossAccepted { fenced: true });
