@@ -100,7 +100,6 @@ $(addprefix $(BUILT)/,$(PROGRAMS)) &:
 
 ##@ Further tests
 
-# The tutorial shows the packaged PostgreSQL.
 test-on: POSTGRES = 17
 test-on: IS_MINOR = $(findstring .,$(POSTGRES))
 test-on: TESTED_BIN_DIR = /opt/pgtandem-test/$(if $(IS_MINOR),minor/)$(POSTGRES)/bin
@@ -111,7 +110,7 @@ test-on: nextest build ## Run the cluster tests of the gate on another PostgreSQ
 	  { echo 'no PostgreSQL $(POSTGRES) in /opt/pgtandem-test: install micromamba, and run make setup' >&2; exit 1; }
 	@.ci/setup pgbackrest
 	PATH=/opt/pgtandem-test/pgbackrest/newest:$$PATH PGTANDEM_TEST_BIN_DIR=$(TESTED_BIN_DIR) \
-	  $(NEXTEST) --profile gate -E 'binary(suite) - test(/::first_hour::/)'
+	  $(NEXTEST) --profile gate -E 'binary(suite)'
 
 test-drivers: nextest build ## Run drivers for Java, Go and Python through a failover, also with query timeouts; installs Java and Go
 	@.ci/setup drivers
@@ -191,7 +190,7 @@ story: setup build ## Run scripts of tests/hosts, each of which lists its varian
 	for name in $(NAME); do tests/hosts/$$name; done
 
 test-hosts: ## Run the stories that are part of `make test-all`
-	$(MAKE) --no-print-directory story NAME='second-day whole-file from-patroni virtual-ip'
+	$(MAKE) --no-print-directory story NAME='tutorial second-day whole-file from-patroni virtual-ip'
 	SYNCHRONOUS=false tests/hosts/from-patroni
 
 # The manual names these stories as targets.
@@ -269,8 +268,8 @@ docs-site: ## Build the manual as a site with sidebar and search, in target/site
 	$(CARGO) build --locked --profile $(PROFILE) $(addprefix --package ,$(PROGRAMS))
 	deploy/site $(BUILT)
 
-docs-tutorial: setup tools ## Run the tutorial on a real cluster and write docs/start/tutorial.md
-	target/debug/first_hour
+docs-tutorial: ## Type docs/start/tutorial.md on hosts with systemd, and write the outputs into it
+	WRITE=1 $(MAKE) --no-print-directory story NAME=tutorial
 
 docs-faults: setup tools ## Measure the outage of each lasting fault and write docs/reference/faults.md: ONLY=keeper-dead/primary,port
 	.ci/in-memory target/debug/faults $(addprefix --only ,$(ONLY))

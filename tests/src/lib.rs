@@ -13,7 +13,6 @@
 pub mod chaos;
 pub mod clients;
 pub mod faults;
-pub mod first_hour;
 pub mod fleet;
 pub mod harness;
 pub mod network;

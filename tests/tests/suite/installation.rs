@@ -6,6 +6,5 @@ pub mod demo;
 pub mod deploy;
 pub mod docs;
 pub mod first_day;
-pub mod first_hour;
 pub mod manual;
 pub mod services;
