@@ -1,7 +1,7 @@
 //! Elections compared with the definition of the promise: an elected node has every record that may have been
 //! acknowledged.
 
-use crate::group::{healthy, node, primary};
+use crate::group::{healthy, node, primary, standbys};
 use fsm::group::GroupSnapshot;
 use fsm::group::election::{ElectionChoice, ElectionWait, choose, covers};
 use fsm::group::goals::{goal_of, lease};
@@ -408,6 +408,24 @@ fn an_election_with_loss_waits_for_a_node_that_replays_more_wal() {
     }
 }
 
+/// The keeper of node 3 has died during a replay. The node is not dead, since its PostgreSQL still answers.
+#[test]
+fn an_election_with_loss_does_not_wait_for_the_replay_of_a_silent_keeper() {
+    let kind = ElectionKind::WithLoss(LossAccepted { fenced: true });
+    let mut peers = peers(&[(5, 50), (4, 50), (5, 50)]);
+    peers[0].alive = false;
+    peers[0].sealed = false;
+    peers[2].sealed = false;
+    let record = record(&peers, vec![spec(1, 0, [].into())]);
+    let mut view = view(&peers);
+    let evidence = view.nodes.get_mut(&NodeId(3)).unwrap();
+    evidence.report.as_mut().unwrap().backlog = Some(ReplayBacklog { bytes: 100, ms: 1 });
+    evidence.reported_at = Millis(NOW - 10_000);
+    let group = GroupSnapshot::new(&record, &view, now());
+    let choice = choose(&group, &ElectionState { kind, ..election() }, 0);
+    assert_eq!(elected(&choice), Some(NodeId(2)));
+}
+
 #[test]
 fn an_election_waits_for_the_start_of_a_witness_that_it_would_otherwise_lose_or_promote() {
     let with_loss = ElectionKind::WithLoss(LossAccepted { fenced: true });
@@ -582,9 +600,10 @@ fn a_primary_that_is_slow_to_start_is_replaced_only_by_a_standby_that_reports() 
         let group = GroupSnapshot::new(&world.monitor.record, view, now);
         fsm::rules::step(&group, 0).is_some_and(|step| step.record.phase.election().is_some())
     };
-    assert!(!begins_election(&view));
-    for evidence in view.nodes.values_mut() {
-        evidence.reported_at = now.mono;
+    // One standby is a candidate, but the election needs both as witnesses.
+    for id in standbys(&world) {
+        assert!(!begins_election(&view));
+        view.nodes.get_mut(&id).unwrap().reported_at = now.mono;
     }
     assert!(begins_election(&view));
 }

@@ -52,6 +52,18 @@ fn a_standby_that_is_ahead_of_its_last_report_was_not_set_back() {
     assert!(!text.contains("set back"), "{text}");
 }
 
+/// The last report of the primary, before its keeper was detached, had no standby.
+#[test]
+fn a_standby_of_a_silent_primary_is_not_said_to_have_no_stream() {
+    let mut world = world(3);
+    let primary = primary(&world);
+    world.end_keeper(primary);
+    let evidence = world.monitor.view_mut().nodes.get_mut(&primary).unwrap();
+    evidence.report.as_mut().unwrap().replicas.clear();
+    let check = wanting(&world).into_iter().find(|check| check.rule == "streams").unwrap();
+    assert!(check.text.contains("streams, but no report of the primary"), "{check:?}");
+}
+
 #[test]
 fn the_first_problem_is_reported() {
     let mut world = world(3);

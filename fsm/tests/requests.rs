@@ -2,6 +2,7 @@
 
 use crate::group::{ask, done, healthy, name, primary, run_for, set_formation, standbys};
 use fsm::group::GroupSnapshot;
+use fsm::group::record::ElectionState;
 use fsm::group::{GroupPhase, GroupRecord, GroupView};
 use fsm::requests::{RequestReply, apply};
 use shared::api::{OperationOutcome, OperatorAction};
@@ -557,10 +558,9 @@ fn a_pause_withholds_elections() {
     assert!(begun.record.phase.election().is_some());
 }
 
-/// A primary that is cut off from the monitor serves by the promises of its standbys, and what it has written since is
-/// unknown. A request would end those promises, and could elect no node.
-#[test]
-fn a_silent_primary_is_not_stopped_for_an_election_that_cannot_end() {
+/// An asynchronous group whose primary is cut off from the monitor. It serves by the promises of its standbys, and what
+/// it has written since is unknown.
+fn with_a_silent_primary() -> SimWorld {
     let mut world = world();
     set_formation(&mut world, "max-data-loss", "16MB");
     run_for(&mut world, 5);
@@ -572,10 +572,50 @@ fn a_silent_primary_is_not_stopped_for_an_election_that_cannot_end() {
     for id in &standbys {
         view.nodes.get_mut(id).unwrap().reported_at = now;
     }
-    let failover = OperatorAction::Failover { allow_data_loss: false, fenced: false };
-    let named = switchover(Some(name(&world, standbys[0])));
-    for action in [failover, switchover(None), named] {
+    world
+}
+
+/// A request would end the promises, and could elect no node.
+#[test]
+fn a_silent_primary_is_not_stopped_for_an_election_that_cannot_end() {
+    let world = with_a_silent_primary();
+    let own = name(&world, primary(&world));
+    let other = name(&world, standbys(&world)[0]);
+    for action in [
+        failover(false),
+        switchover(None),
+        switchover(Some(other)),
+        maintenance(own.clone(), true, true),
+        OperatorAction::Drop { node: own, force: false, destroy: false, fenced: false },
+    ] {
         let refusal = ask(&world, &action).unwrap_err().message;
         assert!(refusal.contains("--allow-data-loss"), "{action:?}: {refusal}");
     }
+}
+
+/// The link can fail just after a request.
+#[test]
+fn an_election_that_waits_for_a_silent_primary_names_the_remedy() {
+    let world = with_a_silent_primary();
+    let record = GroupRecord {
+        ticket: world.monitor.record.ticket.next(),
+        phase: GroupPhase::Electing(ElectionState::because("failover")),
+        ..GroupRecord::clone(&world.monitor.record)
+    };
+    let group = GroupSnapshot::new(&record, &world.monitor.view, at(world.now));
+    let first = fsm::explain::blockers(&group).remove(0);
+    assert!(first.text.contains("--allow-data-loss"), "{first:?}");
+}
+
+/// The servers commit without their keepers. One sealed standby of `ANY 1 (a, b)` elects no node.
+#[test]
+fn a_silent_primary_is_not_stopped_for_a_silent_witness() {
+    let mut world = world();
+    let reporting = standbys(&world)[0];
+    world.now += 8000;
+    let now = at(world.now).mono;
+    world.monitor.view_mut().nodes.get_mut(&reporting).unwrap().reported_at = now;
+    let refusal = ask(&world, &switchover(None)).unwrap_err().message;
+    let own = name(&world, primary(&world));
+    assert!(refusal.starts_with(&format!("the keeper of {own} does not report")), "{refusal}");
 }

@@ -112,6 +112,13 @@ impl SimStage {
         (report, answer)
     }
 
+    /// A copy of an answer to a keeper. The other keepers report too, so that none is silent after the time for it.
+    fn copy_of_answer(&mut self, id: NodeId) -> WorldMessage {
+        let (_, answer) = self.copies(id);
+        self.act(&self.world.ids());
+        answer
+    }
+
     /// Delivers one of these messages.
     fn receive(&mut self, message: WorldMessage) {
         assert!(self.world.messages.is_empty());
@@ -173,7 +180,7 @@ fn assignments_are_ordered() {
     let script = |mutation| {
         let (mut stage, b, c) = SimStage::of_three(mutation);
         let a = stage.a;
-        let (_, late) = stage.copies(c);
+        let late = stage.copy_of_answer(c);
         stage.replace_unheard();
         stage.act_until(&[b, c], |world| epoch(world) == 2);
         stage.act_until(&[b], |world| serves(world, b, 2));
@@ -286,7 +293,7 @@ fn a_keeper_without_state_acts_on_answers_to_itself_only() {
         let mut stage = SimStage::new(3, mutation);
         let (a, b, c) = (stage.a, stage.standbys[0], stage.standbys[1]);
         stage.set(c, "candidate-priority", "90");
-        let (_, late) = stage.copies(b);
+        let late = stage.copy_of_answer(b);
         stage.replace_unheard();
         stage.world.set_cut(a, c, true);
         stage.act_until(&[b, c], |world| serves(world, c, 2) && is_in_force(world, c));

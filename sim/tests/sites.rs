@@ -25,6 +25,21 @@ fn a_site_hands_over_and_gets_its_turn_back() {
     }
 }
 
+/// Only its keeper can store the end of the log, which the other site needs.
+#[test]
+fn a_primary_without_its_keeper_is_not_stopped_for_the_end_of_a_turn() {
+    for has_keeper in [true, false] {
+        let mut sites = TwoSites::new(7, 3, SiteMutation::None).unwrap();
+        let primary = sites.worlds[0].monitor.record.primary.unwrap();
+        if !has_keeper {
+            sites.worlds[0].end_keeper(primary);
+        }
+        sites.ask(0, &OperatorAction::DemoteSite);
+        let is_stopped = sites.worlds[0].monitor.record.phase.election().is_some();
+        assert_eq!(is_stopped, has_keeper, "{:#?}", sites.trace());
+    }
+}
+
 #[test]
 fn whatever_fails_no_commit_is_lost_by_a_change_of_the_site() {
     let (walks, mut changes) = (sim::walk::in_this_tier(WALKS), 0);

@@ -291,6 +291,8 @@ fn with_reasons(group: &GroupSnapshot<'_>, text: &str) -> Blocker {
         } else if group.could_promote(*id) {
             let why = Ineligible::Priority.describe(name);
             whys.push(format!("{why}; `pgtandem promote {name}` promotes it"));
+        } else if group.is_unheard(*id) {
+            whys.push(Ineligible::Silent.describe(name));
         } else {
             continue;
         }

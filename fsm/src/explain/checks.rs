@@ -247,6 +247,11 @@ fn does_not_stream(group: &GroupSnapshot<'_>, checked: &CheckedNode<'_>) -> Opti
         return None;
     }
     let upstream = checked.node.cascade.upstream.map(|id| group.record.name_of(id));
+    let is_unconfirmed = group.record.primary.is_some_and(|id| group.is_unheard(id));
+    if upstream.is_none() && checked.report.streaming && is_unconfirmed {
+        let name = &checked.node.name;
+        return Some(format!("{name} streams, but no report of the primary confirms that"));
+    }
     let upstream = upstream.unwrap_or_else(|| "the primary".to_owned());
     let step = checked.report.step.as_ref();
     let step = step.map_or_default(|step| format!(" ({})", step.name));

@@ -39,7 +39,7 @@ pub(super) fn replaying(
     ids.into_iter().filter_map(of).collect()
 }
 
-/// The live nodes that are no witnesses of this election yet, and need no operator to become one.
+/// The reporting nodes that are no witnesses of this election yet, and need no operator to become one.
 pub(super) fn future_witnesses(group: &GroupSnapshot<'_>) -> BTreeSet<NodeId> {
     let ticket = group.record.ticket;
     let is_on_its_way = |id: &NodeId| {
@@ -51,6 +51,7 @@ pub(super) fn future_witnesses(group: &GroupSnapshot<'_>) -> BTreeSet<NodeId> {
         let is_at_work = report.step.is_some() || long_replay(group, *id).is_some();
         let is_open = !group.view.is_sealed(*id, ticket) || report.end.is_none() && is_at_work;
         group.takes_part(*id)
+            && group.silence(*id).is_none()
             && may_count
             && is_open
             && group.view.sealed_position(*id, ticket).is_none()

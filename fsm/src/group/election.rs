@@ -65,21 +65,39 @@ impl GroupSnapshot<'_> {
 
     /// The same for an election in which an operator names a node, whatever its candidate priority.
     pub(crate) fn could_elect(&self, preferred: Option<NodeId>) -> bool {
-        let successors = self.successors();
-        // With a full disk the next primary would fail for the same reason and be replaced as well.
-        let needs_space = self.is_primary_short_of_space();
         // A primary that is only slow to start would be stopped for nodes that may still be cut off.
         let own = self.record.primary.and_then(|id| self.report(id));
-        let may_return = own.is_some_and(|report| report.failed.is_some());
+        if own.is_some_and(|report| report.failed.is_some()) {
+            return self.could_elect_by_reporting_nodes(preferred);
+        }
+        self.could_elect_among(&self.successors(), preferred)
+    }
+
+    /// Whether an election could end without the silent nodes, even those that do not count as dead.
+    pub(crate) fn could_elect_by_reporting_nodes(&self, preferred: Option<NodeId>) -> bool {
+        let mut successors = self.successors();
+        successors.retain(|id, _| !self.is_unheard(*id));
+        self.could_elect_among(&successors, preferred)
+    }
+
+    /// Whether the reports of a keeper have ended, even if an overload excuses that.
+    pub(crate) fn is_unheard(&self, id: NodeId) -> bool {
+        self.silence(id).is_some() || silent(self, id).is_some()
+    }
+
+    fn could_elect_among(
+        &self,
+        successors: &BTreeMap<NodeId, LogPosition>,
+        preferred: Option<NodeId>,
+    ) -> bool {
+        // With a full disk the next primary would fail for the same reason and be replaced as well.
+        let needs_space = self.is_primary_short_of_space();
         let has_candidate = successors.keys().any(|id| {
-            if may_return && silent(self, *id).is_some() {
-                return false;
-            }
             let is_asked_for = preferred.is_none_or(|wanted| wanted == *id);
             let is_of_use = !needs_space || disk_full(self, *id).is_none();
             is_asked_for && is_of_use && self.is_eligible(*id, candidacy(*id, preferred))
         });
-        has_candidate && self.suffice(&successors)
+        has_candidate && self.suffice(successors)
     }
 
     /// Whether an election would find enough witnesses and a candidate other than the elected node, whose hook
@@ -172,7 +190,10 @@ impl GroupSnapshot<'_> {
     fn is_worth_waiting_for(&self, id: NodeId) -> bool {
         let is_early = self.phase_ms() < self.timers.drain_timeout_ms;
         match self.report(id) {
-            Some(report) => self.takes_part(id) && (is_early || report.backlog.is_some()),
+            Some(report) => {
+                let replays = report.backlog.is_some() && self.silence(id).is_none();
+                self.takes_part(id) && (is_early || replays)
+            }
             None => is_early && !self.is_dead(id),
         }
     }

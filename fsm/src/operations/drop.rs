@@ -83,6 +83,7 @@ impl RequestContext<'_> {
                 );
                 return Err(ApiError::about(ErrorReason::IsPrimary, message, &[name]));
             }
+            self.may_drain_for(None)?;
             let next = begin_draining(&next, OperationKind::Drop.name(), None);
             let note = EventNote::new(
                 EventKind::Phase,

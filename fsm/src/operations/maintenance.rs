@@ -43,7 +43,7 @@ impl RequestContext<'_> {
                 );
                 return Err(ApiError::about(ErrorReason::IsPrimary, message, &[name]));
             }
-            self.has_switchover_target()?;
+            self.may_drain_for(None)?;
             let next = begin_draining(&next, kind.name(), None);
             let reason = format!("{name} hands over before its maintenance");
             let note = self.phase_note(&next, reason).about(id);

@@ -45,16 +45,10 @@ impl RequestContext<'_> {
         let can_drain = |id: NodeId| !self.group.is_dead(id) && self.is_whole(id);
         let without_primary = self.skips_drain(kind);
         let drain = record.primary.is_some_and(can_drain) && !without_primary;
-        // A silent primary loses its right to serve by the request, and may never report where its log ends.
-        let is_silent = record.primary.is_some_and(|id| self.group.silence(id).is_some());
-        if !drain || is_silent {
-            self.could_elect(target)?;
-        }
         if drain {
-            match target {
-                Some((id, node)) => self.check(id, node, NodeJob::SwitchoverTarget)?,
-                None => self.has_switchover_target()?,
-            }
+            self.may_drain_for(target)?;
+        } else {
+            self.could_elect(target)?;
         }
         let target = target.map(|(id, _)| id);
         let begun = permit.begin(kind, target);
@@ -111,7 +105,39 @@ impl RequestContext<'_> {
         self.group.ids().any(is_able)
     }
 
-    pub(super) fn has_switchover_target(&self) -> Result<(), ApiError> {
+    /// Refuses to stop the primary unless the named node, or else any node, will take over.
+    pub(super) fn may_drain_for(
+        &self,
+        target: Option<(NodeId, &NodeRecord)>,
+    ) -> Result<(), ApiError> {
+        // A silent primary loses its right to serve by the request, and may never report where its log ends.
+        if let Err(mut refusal) = self.has_reporting_primary()
+            && !self.group.could_elect_by_reporting_nodes(target.map(|(id, _)| id))
+        {
+            if let Err(cause) = self.could_elect(target) {
+                refusal.message += &format!("; without it, {}", cause.message);
+            }
+            return Err(refusal);
+        }
+        match target {
+            Some((id, node)) => self.check(id, node, NodeJob::SwitchoverTarget),
+            None => self.has_switchover_target(),
+        }
+    }
+
+    pub(super) fn has_reporting_primary(&self) -> Result<(), ApiError> {
+        let record = self.group.record;
+        let Some(id) = record.primary.filter(|id| self.group.is_unheard(*id)) else {
+            return Ok(());
+        };
+        let message = format!(
+            "the keeper of {} does not report, so it cannot hand over: start it, or check its path to the monitors",
+            record.name_of(id)
+        );
+        Err(ApiError::new(ErrorReason::NoCandidate, message))
+    }
+
+    fn has_switchover_target(&self) -> Result<(), ApiError> {
         if self.can_hand_over() {
             return Ok(());
         }

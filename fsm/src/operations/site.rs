@@ -104,6 +104,7 @@ impl RequestContext<'_> {
         }
         let permit = self.group.permit(WantedWork::TurnEnd)?;
         self.has_primary()?;
+        self.has_reporting_primary()?;
         self.archives()?;
         let mut next = begin_draining(&permit.begin(kind, None), kind.name(), None);
         if let GroupPhase::Electing(election) = &mut next.phase {
