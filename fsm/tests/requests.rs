@@ -619,3 +619,53 @@ fn a_silent_primary_is_not_stopped_for_a_silent_witness() {
     let own = name(&world, primary(&world));
     assert!(refusal.starts_with(&format!("the keeper of {own} does not report")), "{refusal}");
 }
+
+/// The servers commit without their keepers. The monitor has restarted, and one standby has reported only once.
+#[test]
+fn a_primary_that_never_reported_is_not_stopped_for_a_silent_witness() {
+    let mut world = world();
+    let own = primary(&world);
+    let reporting = standbys(&world)[0];
+    world.now += 8000;
+    let now = at(world.now).mono;
+    let view = world.monitor.view_mut();
+    view.nodes.remove(&own);
+    view.nodes.get_mut(&reporting).unwrap().reported_at = now;
+    for action in [switchover(None), failover(false)] {
+        let refusal = ask(&world, &action).unwrap_err().message;
+        assert!(refusal.contains("does not report"), "{action:?}: {refusal}");
+    }
+}
+
+/// The monitor has just restarted, and the standbys have reported first.
+#[test]
+fn a_switchover_needs_the_first_report_of_the_primary() {
+    let mut world = world();
+    let own = primary(&world);
+    let now = at(world.now).mono;
+    let view = world.monitor.view_mut();
+    view.nodes.remove(&own);
+    view.watching_since = now;
+    let refusal = ask(&world, &switchover(None)).unwrap_err().message;
+    assert!(refusal.ends_with("try again in a moment"), "{refusal}");
+    assert!(ask(&world, &failover(false)).is_ok());
+}
+
+/// The standby still streams, but only its keeper could promote it.
+#[test]
+fn a_primary_is_not_stopped_for_a_standby_without_its_keeper() {
+    let mut world = healthy(2);
+    let own = name(&world, primary(&world));
+    let standby = standbys(&world)[0];
+    world.end_keeper(standby);
+    for action in [
+        switchover(None),
+        switchover(Some(name(&world, standby))),
+        maintenance(own.clone(), true, true),
+    ] {
+        let refusal = ask(&world, &action).unwrap_err().message;
+        assert!(refusal.contains("has stopped reporting"), "{action:?}: {refusal}");
+    }
+    let drop = OperatorAction::Drop { node: own, force: false, destroy: false, fenced: false };
+    expect(&world, &drop, 3, "is_primary");
+}

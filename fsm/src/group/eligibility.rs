@@ -108,8 +108,8 @@ const FACTS: &[(Fact, &[NodeJob])] = {
         (dropping, &[Successor, SwitchoverTarget, SyncStandby, Upstream]),
         (dead, &[Candidate, NamedCandidate, SwitchoverTarget, SyncStandby, Upstream]),
         (unheard, &[Candidate, NamedCandidate, Successor, SwitchoverTarget]),
-        // A stopping primary hands over only to a node that reports; otherwise it stops without a successor.
-        (silent, &[Successor]),
+        // A primary hands over only to a node that reports; otherwise it stops without a successor.
+        (silent, &[Successor, SwitchoverTarget]),
         // Its log is complete, so another standby can stream from it.
         (missing_files, &[Candidate, NamedCandidate, Successor, SwitchoverTarget, SyncStandby]),
         (

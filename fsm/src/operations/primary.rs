@@ -6,6 +6,7 @@ use super::ends::{OperationEnd, OperationFamily, all_followers_stream, is_settle
 use crate::explain::kept::only_others_left;
 use crate::explain::{blockers, bystander_advice, why_not_replaced};
 use crate::group::GroupSnapshot;
+use crate::group::detector::NodeHealth;
 use crate::group::eligibility::{Ineligible, NodeJob, has_data};
 use crate::group::record::{
     ElectionKind, ElectionState, EventNote, GroupPhase, GroupRecord, LossAccepted, NodeRecord,
@@ -42,6 +43,9 @@ impl RequestContext<'_> {
         } else {
             WantedWork::Switchover
         })?;
+        if !is_failover {
+            self.knows_primary()?;
+        }
         let can_drain = |id: NodeId| !self.group.is_dead(id) && self.is_whole(id);
         let without_primary = self.skips_drain(kind);
         let drain = record.primary.is_some_and(can_drain) && !without_primary;
@@ -49,6 +53,7 @@ impl RequestContext<'_> {
             self.may_drain_for(target)?;
         } else {
             self.could_elect(target)?;
+            self.can_do_without_silent_primary(target)?;
         }
         let target = target.map(|(id, _)| id);
         let begun = permit.begin(kind, target);
@@ -110,19 +115,41 @@ impl RequestContext<'_> {
         &self,
         target: Option<(NodeId, &NodeRecord)>,
     ) -> Result<(), ApiError> {
-        // A silent primary loses its right to serve by the request, and may never report where its log ends.
-        if let Err(mut refusal) = self.has_reporting_primary()
-            && !self.group.could_elect_by_reporting_nodes(target.map(|(id, _)| id))
+        self.can_do_without_silent_primary(target)?;
+        match target {
+            Some((id, node)) => self.check(id, node, NodeJob::SwitchoverTarget),
+            None => self.has_switchover_target(),
+        }
+    }
+
+    /// A silent primary loses its right to serve by the request, and may never report where its log ends.
+    fn can_do_without_silent_primary(
+        &self,
+        target: Option<(NodeId, &NodeRecord)>,
+    ) -> Result<(), ApiError> {
+        let group = &self.group;
+        if group.record.primary.is_some_and(|id| !group.is_dead(id))
+            && let Err(mut refusal) = self.has_reporting_primary()
+            && !group.could_elect_by_reporting_nodes(target.map(|(id, _)| id))
         {
             if let Err(cause) = self.could_elect(target) {
                 refusal.message += &format!("; without it, {}", cause.message);
             }
             return Err(refusal);
         }
-        match target {
-            Some((id, node)) => self.check(id, node, NodeJob::SwitchoverTarget),
-            None => self.has_switchover_target(),
-        }
+        Ok(())
+    }
+
+    /// A switchover would skip the orderly stop of a healthy primary whose first report is still on its way.
+    fn knows_primary(&self) -> Result<(), ApiError> {
+        let record = self.group.record;
+        let is_awaited = |id: &NodeId| self.group.health(*id) == NodeHealth::Unknown;
+        let Some(node) = record.primary.filter(is_awaited).and_then(|id| self.group.node(id))
+        else {
+            return Ok(());
+        };
+        let why = Ineligible::Unheard.describe(&node.name);
+        Err(ApiError::new(ErrorReason::NoCandidate, format!("{why}: try again in a moment")))
     }
 
     pub(super) fn has_reporting_primary(&self) -> Result<(), ApiError> {
