@@ -662,10 +662,9 @@ fn a_primary_is_not_stopped_for_a_standby_without_its_keeper() {
         switchover(None),
         switchover(Some(name(&world, standby))),
         maintenance(own.clone(), true, true),
+        OperatorAction::Drop { node: own, force: false, destroy: false, fenced: false },
     ] {
         let refusal = ask(&world, &action).unwrap_err().message;
         assert!(refusal.contains("has stopped reporting"), "{action:?}: {refusal}");
     }
-    let drop = OperatorAction::Drop { node: own, force: false, destroy: false, fenced: false };
-    expect(&world, &drop, 3, "is_primary");
 }

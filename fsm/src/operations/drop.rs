@@ -77,9 +77,10 @@ impl RequestContext<'_> {
         let mut next = permit.begin(OperationKind::Drop, Some(id));
         order_destruction(&mut next, id, destroy);
         if is_primary {
-            if !self.can_hand_over() {
+            if let Err(cause) = self.has_switchover_target() {
                 let message = format!(
-                    "{name} is the primary and no other node can take over; --force drops it nevertheless"
+                    "{name} is the primary and {}; --force drops it nevertheless",
+                    cause.message
                 );
                 return Err(ApiError::about(ErrorReason::IsPrimary, message, &[name]));
             }

@@ -164,7 +164,7 @@ impl RequestContext<'_> {
         Err(ApiError::new(ErrorReason::NoCandidate, message))
     }
 
-    fn has_switchover_target(&self) -> Result<(), ApiError> {
+    pub(super) fn has_switchover_target(&self) -> Result<(), ApiError> {
         if self.can_hand_over() {
             return Ok(());
         }
