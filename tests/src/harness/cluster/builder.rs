@@ -10,6 +10,7 @@ use crate::harness::sandbox::Sandbox;
 use crate::harness::volume::{NodeStorage, VolumeOptions};
 use crate::network::{NetworkHost, VIRTUAL_IP};
 use anyhow::Result;
+use shared::api::GroupStatus;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -213,8 +214,12 @@ impl ClusterBuilder {
         for (earlier, number) in order.iter().enumerate() {
             cluster.node(&format!("node{number}"))?.start_keeper()?;
             if !is_at_once {
-                // The first node that joins becomes the primary, and ids follow the order of joining.
-                cluster.wait_until("its join", |status| status.nodes.len() > earlier).await?;
+                // The first node that reports becomes the primary, and ids follow the order of joining.
+                let has_joined = |status: &GroupStatus| {
+                    let all_report = status.nodes.iter().all(|it| it.last_report_at.is_some());
+                    status.nodes.len() > earlier && (all_report || status.primary.is_some())
+                };
+                cluster.wait_until("its join", has_joined).await?;
             }
         }
         if !further.is_empty() {
