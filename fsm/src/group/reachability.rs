@@ -101,8 +101,12 @@ impl GroupSnapshot<'_> {
         let closed = self.record.nodes.iter().filter(|(to, _)| is_own_fault(**to));
         let closed: Vec<_> =
             closed.map(|(_, node)| format!("{}:{}", node.host, node.port)).collect();
-        (!closed.is_empty())
-            .then(|| format!("it cannot connect to {}: check the firewall", closed.join(", ")))
+        (!closed.is_empty()).then(|| {
+            format!(
+                "it cannot connect to {}: check the firewall, and the link for lost packets",
+                closed.join(", ")
+            )
+        })
     }
 
     /// A warning if a primary that commits alone does not reach a keeper that reports.

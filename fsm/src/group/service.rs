@@ -169,7 +169,7 @@ impl GroupSnapshot<'_> {
                 self.record.primary.and_then(|id| self.flapping(id)).unwrap_or_default()
             }
             ServiceFault::Unconfirmed => {
-                "its standbys are healthy, but none confirms its WAL".to_owned()
+                "its standbys are healthy, but none confirms its WAL: check its link for lost packets".to_owned()
             }
         }
     }
