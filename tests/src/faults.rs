@@ -59,7 +59,7 @@ pub fn check(names: &[&str]) -> Result<()> {
     let named = |name: &&str| all.iter().find(|cell| cell.to_string() == *name).copied();
     for result in run(names.iter().map(named).collect::<Option<_>>().context("an unknown cell")?)? {
         ensure!(result.failure.is_none(), "{result}");
-        ensure!(result.is_explained(), "{result}");
+        ensure!(result.is_explained(), "{result}\n{}", result.summaries.join("\n"));
     }
     Ok(())
 }

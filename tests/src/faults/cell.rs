@@ -42,6 +42,8 @@ pub struct CellResult {
     pub(super) changes: u64,
     /// The first line of `status` that named the cause.
     pub(super) cause: Option<String>,
+    /// The first line of each `status` while the fault lasted.
+    pub(super) summaries: Vec<String>,
     /// Before the fault. A warning that an earlier cell has left names no cause.
     earlier_status: String,
     /// Why it has failed.
@@ -186,6 +188,7 @@ impl FaultCell {
                 .or_else(|| self.cause_in(status.as_ref().ok()?, &result.earlier_status));
             let status = status.unwrap_or_else(|error| format!("{error:#}"));
             std::fs::write(&log, &status)?;
+            result.summaries.extend(status.lines().next().map(ToOwned::to_owned));
             Ok(match both_commit(clients, since) {
                 Ok(()) if !shows_writes(&status) => {
                     Err(format!("status denies the commits\n{status}"))
@@ -261,6 +264,7 @@ impl CellResult {
             second_outage: None,
             changes: 0,
             cause: None,
+            summaries: Vec::new(),
             earlier_status: String::new(),
             failure: None,
         }

@@ -428,7 +428,8 @@ async fn a_leader_without_large_packets_is_replaced_if_others_have_them() {
     }
     cluster.world.lock().narrow = [cluster.ids[0]].into();
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(cluster.leaders(), 2);
+    let began = cluster.ledger.lock().unwrap().began.clone();
+    assert_eq!(began.len(), 2, "{began:#?} of {:?}", cluster.ids);
     sleep(Duration::from_mins(1)).await;
     let warnings = cluster.leader().await.view().list().warnings;
     assert!(warnings.iter().any(|it| it.contains("mon1") && it.contains("MTU")), "{warnings:?}");
