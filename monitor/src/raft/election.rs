@@ -132,7 +132,10 @@ impl RaftMonitor {
                 state.engine.is_some() && state.writing_since.is_none() && !state.went_back;
             let has_leader = state.has_majority(self.peer_timeout())
                 || state.quiet_since.elapsed() < self.peer_timeout() * 2 / 3;
-            can_vote && !has_leader && asked.last >= state.last
+            can_vote
+                && !has_leader
+                && asked.last >= state.last
+                && !state.passes_over(from, self.peer_timeout())
         });
         if excluded.is_none() && self.with_state(|state| state.is_down(from)) {
             self.update(|state| state.peers.entry(from).or_default().urls = asked.urls);

@@ -83,11 +83,11 @@ impl RaftMonitor {
                 if let Some(last) = state.known_leader.as_ref().filter(|last| last.term == term) {
                     state.gaps.note(last.at.elapsed(), self.peer_timeout());
                 }
-                let at = Instant::now();
-                if state.unusable_leader != Some(term) {
+                let (at, was_usable) = (Instant::now(), state.unusable_leader != Some(term));
+                if was_usable {
                     state.quiet_since = at;
                 }
-                state.known_leader = Some(KnownLeader { term, url, at });
+                state.known_leader = Some(KnownLeader { term, url, at, was_usable });
             }
         });
         Ok(self.own_answer(agrees, None))

@@ -3,7 +3,9 @@
 //! has a large answer.
 //!
 //! While that fails, the follower still follows, but the heartbeats no longer keep it from an election. So the leader is
-//! replaced only by a majority that cannot use it, and whose own large messages pass. Safety does not depend on this.
+//! replaced only by a majority that cannot use it, and whose own large messages pass. If that election fails, the
+//! leader has lost its term all the same, and the followers prefer each other in the next one. Safety does not depend on
+//! this.
 
 use super::RaftMonitor;
 use super::messages::PeerAnswer;

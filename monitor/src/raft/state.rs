@@ -23,6 +23,9 @@ const STALL_TIMEOUTS: u32 = 10;
 /// After this number of peer timeouts without a majority, or without a heartbeat, there is no leader. Safety does not
 /// depend on it, and each new period costs a decision in every group.
 const LOST_TIMEOUTS: u32 = 4;
+/// For this number of peer timeouts after its last heartbeat, a leader that could not be used gets no pre-vote. That is
+/// time for several elections among the others.
+const PASSED_OVER_TIMEOUTS: u32 = 8;
 
 pub(super) struct ReplicaState {
     pub id: MonitorId,
@@ -67,6 +70,8 @@ pub(super) struct KnownLeader {
     pub term: LeaderTerm,
     pub url: String,
     pub at: Instant,
+    /// No large request to it had failed at that time.
+    pub was_usable: bool,
 }
 
 /// What was observed of another monitor since the last vote.
@@ -216,6 +221,15 @@ impl ReplicaState {
 
     pub(super) fn cannot_call_leader(&self, timeout: Duration) -> bool {
         self.followed(timeout).is_some_and(|leader| self.unusable_leader == Some(leader.term))
+    }
+
+    /// Whether other candidates come first. The refusal ends, since that monitor may be the only one that can win.
+    pub(super) fn passes_over(&self, candidate: MonitorId, timeout: Duration) -> bool {
+        self.known_leader.as_ref().is_some_and(|last| {
+            last.term.leader == candidate
+                && !last.was_usable
+                && last.at.elapsed() < timeout * PASSED_OVER_TIMEOUTS
+        })
     }
 
     pub(super) fn followed(&self, timeout: Duration) -> Option<&KnownLeader> {

@@ -436,3 +436,26 @@ async fn a_leader_without_large_packets_is_replaced_if_others_have_them() {
     cluster.world.lock().narrow.clear();
     assert_eq!(cluster.verdict().await, 2);
 }
+
+/// Here no other monitor can win, so the former leader is elected in the end.
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_could_not_be_used_lets_the_others_try_first() {
+    let mut cluster = MemoryCluster::start(1, 3).await;
+    let [first, second, third] = cluster.ids[..].try_into().unwrap();
+    cluster.world.lock().narrow = [first, second, third].into();
+    sleep(Duration::from_secs(10)).await;
+    cluster.crash(third);
+    cluster.isolate(first);
+    let last = |id| cluster.world.lock().monitors[&id].with_state(|state| state.last);
+    sleep(STEP * 4).await;
+    assert!(last(first) > last(second));
+    cluster.crash(first);
+    sleep(STEP).await;
+    cluster.world.lock().cut.clear();
+    cluster.world.lock().narrow.clear();
+    cluster.run(first);
+    sleep(Duration::from_millis(1800)).await;
+    assert!(cluster.leading().is_none());
+    assert_eq!(cluster.leader().await.context.id, first);
+    assert_eq!(cluster.verdict().await, 2);
+}
