@@ -121,6 +121,30 @@ fn the_lag_in_time() {
     assert_eq!(shown(&world, 60_000), None);
 }
 
+/// A link that loses packets stalls one stream after the other, and both ends still report.
+#[test]
+fn a_stream_that_stands_still_is_named() {
+    let mut world = WalkPlan::new(3).world(1);
+    walk::converge(&mut world).unwrap();
+    let primary = world.monitor.record.primary.unwrap();
+    let standby = world.ids().into_iter().find(|id| *id != primary).unwrap();
+    let long_ms = world.monitor.record.settings.timers().fresh_report_ms();
+    let mut named = |stalled_ms, after| {
+        let evidence = world.monitor.view_mut().nodes.get_mut(&primary).unwrap();
+        let rows = &mut evidence.report.as_mut().unwrap().replicas;
+        rows.iter_mut().find(|row| row.node == standby).unwrap().stalled_ms = stalled_ms;
+        let (record, view) = (&*world.monitor.record, &*world.monitor.view);
+        let nodes = status(&GroupSnapshot::new(record, view, at(world.now + after))).nodes;
+        let warns = |warnings: &[String]| warnings.iter().any(|it| it.contains("lost packets"));
+        let shown = record.nodes.keys().zip(nodes);
+        shown.filter(|(_, node)| warns(&node.warnings)).map(|(id, _)| *id).collect::<Vec<_>>()
+    };
+    assert_eq!(named(long_ms - 1, 0), []);
+    assert_eq!(named(long_ms, 0), [standby]);
+    // The silence of the nodes has its own warning.
+    assert_eq!(named(long_ms, 60_000), []);
+}
+
 /// The remaining lease decreases with time.
 #[test]
 fn the_remaining_lease() {

@@ -351,6 +351,7 @@ fn reported_warnings(group: &GroupSnapshot<'_>, id: NodeId, health: &NodeHealth)
     );
     warnings.extend(group.is_overloaded(id).then(|| format!("it is overloaded: {OVERLOAD}")));
     warnings.extend(group.flapping(id));
+    warnings.extend(group.stalled_stream(id));
     for room in report.room.iter().filter(|room| !room.suffices()) {
         warnings.push(format!("{} is full: {room}", room.path));
     }

@@ -28,6 +28,7 @@ use crate::{Millis, Now};
 use shared::ids::NodeId;
 use shared::report::{BalancerKind, DiskSpace, NodePort};
 use shared::settings::GroupTimers;
+use shared::span::format_ms;
 
 impl ServiceFault {
     const ALL: [Self; 9] = [
@@ -372,6 +373,25 @@ impl GroupSnapshot<'_> {
 
     fn exhausted_disk(&self) -> Option<&DiskSpace> {
         self.primary_report()?.room.iter().find(|disk| disk.is_exhausted())
+    }
+
+    /// A warning about a standby whose stream stands still, although neither of its ends shows a reason.
+    pub(crate) fn stalled_stream(&self, id: NodeId) -> Option<String> {
+        let (primary, stalled_ms) = (self.record.primary?, self.replica(id)?.stalled_ms);
+        let is_sound = |id| {
+            self.runs(id)
+                && self.flushes_promptly(id)
+                && !self.is_overloaded(id)
+                && disk_full(self, id).is_none()
+        };
+        let is_unexplained = is_sound(primary) && is_sound(id) && self.replay_ms(id) == 0;
+        (stalled_ms >= self.timers.fresh_report_ms() && is_unexplained).then(|| {
+            format!(
+                "it has confirmed no WAL for {}: check its link to {} for lost packets",
+                format_ms(stalled_ms),
+                self.record.name_of(primary)
+            )
+        })
     }
 
     /// A standby that advances at all is slow, which is no fault. A single one may itself be the cause.
