@@ -189,8 +189,16 @@ story: setup build ## Run scripts of tests/hosts, each of which lists its varian
 	@.ci/setup first-day
 	for name in $(NAME); do tests/hosts/$$name; done
 
-test-hosts: ## Run the stories that are part of `make test-all`
-	$(MAKE) --no-print-directory story NAME='tutorial second-day whole-file from-patroni virtual-ip'
+# Each story has a network of its own, and mostly waits. The long ones come first.
+test-hosts: setup build ## Run the stories that are part of `make test-all`, two at a time
+	@.ci/setup first-day
+	$(MAKE) --no-print-directory --jobs 2 --keep-going --output-sync from-asynchronous-patroni \
+	  $(addprefix story-,from-patroni second-day whole-file virtual-ip tutorial)
+
+story-%:
+	tests/hosts/$*
+
+from-asynchronous-patroni:
 	SYNCHRONOUS=false tests/hosts/from-patroni
 
 # The manual names these stories as targets.
