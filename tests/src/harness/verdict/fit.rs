@@ -124,8 +124,11 @@ fn check_decisions(lines: &NumberedLines<MonitorLine>, fit: &mut TraceFit) -> As
         let open = open.entry(&line.before.formation).or_default();
         if let Some(stored) = open.iter().find(|last| last.decision.record == line.before) {
             tell(&mut assigned, &line.before, stored.now.mono);
-            // The answer to a report may reflect its content before a decision follows.
-            tell_as_seen(&mut assigned, &line.before, &line.view, stored.now.mono);
+            // The answer to a report may reflect its content before a decision follows, also while the last decision is
+            // still being stored.
+            for record in [&stored.before, &line.before] {
+                tell_as_seen(&mut assigned, record, &line.view, stored.now.mono);
+            }
             earlier.push(&stored.before);
             *open = vec![line];
             continue;
@@ -415,12 +418,16 @@ mod tests {
         let report = view.nodes.get_mut(&NODE).and_then(|evidence| evidence.report.as_mut());
         report.unwrap().end = Some(end);
         line.view = view;
-        let assigned =
-            GroupSnapshot::new(&line.before, &line.view, sim::at(0)).assignment(NODE).unwrap();
-        assert_eq!(assigned.goal, shared::goal::NodeGoal::Seal { drain: false });
-        sample.seen().persisted.as_mut().unwrap().assignment = assigned;
-        let wrong = sample.verdict();
-        assert!(!wrong.iter().any(|line| line.contains("which no record gives")), "{wrong:?}");
+        // The record before the last decision is in force until that is stored.
+        sample.monitor[0].before.ticket = Ticket(99);
+        for at in [0, 1] {
+            let (record, view) = (&sample.monitor[at].before, &sample.monitor[1].view);
+            let assigned = GroupSnapshot::new(record, view, sim::at(0)).assignment(NODE).unwrap();
+            assert_eq!(assigned.goal, shared::goal::NodeGoal::Seal { drain: false });
+            sample.seen().persisted.as_mut().unwrap().assignment = assigned;
+            let wrong = sample.verdict();
+            assert!(!wrong.iter().any(|line| line.contains("which no record gives")), "{wrong:?}");
+        }
     }
 
     #[test]
