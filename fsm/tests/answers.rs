@@ -129,20 +129,24 @@ fn a_stream_that_stands_still_is_named() {
     let primary = world.monitor.record.primary.unwrap();
     let standby = world.ids().into_iter().find(|id| *id != primary).unwrap();
     let long_ms = world.monitor.record.settings.timers().fresh_report_ms();
-    let mut named = |stalled_ms, after| {
+    let mut named = |flushed, stalled_ms, after| {
         let evidence = world.monitor.view_mut().nodes.get_mut(&primary).unwrap();
         let rows = &mut evidence.report.as_mut().unwrap().replicas;
-        rows.iter_mut().find(|row| row.node == standby).unwrap().stalled_ms = stalled_ms;
+        let row = rows.iter_mut().find(|row| row.node == standby).unwrap();
+        (row.flushed, row.stalled_ms) = (flushed, stalled_ms);
         let (record, view) = (&*world.monitor.record, &*world.monitor.view);
         let nodes = status(&GroupSnapshot::new(record, view, at(world.now + after))).nodes;
         let warns = |warnings: &[String]| warnings.iter().any(|it| it.contains("lost packets"));
         let shown = record.nodes.keys().zip(nodes);
         shown.filter(|(_, node)| warns(&node.warnings)).map(|(id, _)| *id).collect::<Vec<_>>()
     };
-    assert_eq!(named(long_ms - 1, 0), []);
-    assert_eq!(named(long_ms, 0), [standby]);
+    let flushed = Some(Lsn::default());
+    assert_eq!(named(flushed, long_ms - 1, 0), []);
+    assert_eq!(named(flushed, long_ms, 0), [standby]);
+    // A standby that has just returned.
+    assert_eq!(named(None, long_ms, 0), []);
     // The silence of the nodes has its own warning.
-    assert_eq!(named(long_ms, 60_000), []);
+    assert_eq!(named(flushed, long_ms, 60_000), []);
 }
 
 /// The remaining lease decreases with time.

@@ -377,7 +377,9 @@ impl GroupSnapshot<'_> {
 
     /// A warning about a standby whose stream stands still, although neither of its ends shows a reason.
     pub(crate) fn stalled_stream(&self, id: NodeId) -> Option<String> {
-        let (primary, stalled_ms) = (self.record.primary?, self.replica(id)?.stalled_ms);
+        // Until the first reply on a new connection, the time includes the absence of the standby.
+        let stalled_ms = self.replica(id).filter(|row| row.flushed.is_some())?.stalled_ms;
+        let primary = self.record.primary?;
         let is_sound = |id| {
             self.runs(id)
                 && self.flushes_promptly(id)
@@ -387,7 +389,7 @@ impl GroupSnapshot<'_> {
         let is_unexplained = is_sound(primary) && is_sound(id) && self.replay_ms(id) == 0;
         (stalled_ms >= self.timers.fresh_report_ms() && is_unexplained).then(|| {
             format!(
-                "it has confirmed no WAL for {}: check its link to {} for lost packets",
+                "it has confirmed no WAL for {}: check its disk, and its link to {} for lost packets",
                 format_ms(stalled_ms),
                 self.record.name_of(primary)
             )
