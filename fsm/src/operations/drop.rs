@@ -77,6 +77,7 @@ impl RequestContext<'_> {
         let mut next = permit.begin(OperationKind::Drop, Some(id));
         order_destruction(&mut next, id, destroy);
         if is_primary {
+            self.knows_primary()?;
             if let Err(cause) = self.has_switchover_target() {
                 let message = format!(
                     "{name} is the primary and {}; --force drops it nevertheless",
@@ -85,6 +86,7 @@ impl RequestContext<'_> {
                 return Err(ApiError::about(ErrorReason::IsPrimary, message, &[name]));
             }
             self.may_drain_for(None)?;
+            self.keeps_writing_without_primary()?;
             let next = begin_draining(&next, OperationKind::Drop.name(), None);
             let note = EventNote::new(
                 EventKind::Phase,

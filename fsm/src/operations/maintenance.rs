@@ -43,7 +43,9 @@ impl RequestContext<'_> {
                 );
                 return Err(ApiError::about(ErrorReason::IsPrimary, message, &[name]));
             }
+            self.knows_primary()?;
             self.may_drain_for(None)?;
+            self.keeps_writing_without_primary()?;
             let next = begin_draining(&next, kind.name(), None);
             let reason = format!("{name} hands over before its maintenance");
             let note = self.phase_note(&next, reason).about(id);

@@ -53,7 +53,9 @@ impl RequestContext<'_> {
             self.may_drain_for(target)?;
         } else {
             self.could_elect(target)?;
-            self.can_do_without_silent_primary(target)?;
+            if record.primary.is_some_and(|id| !self.group.is_dead(id)) {
+                self.can_do_without_silent_primary(target)?;
+            }
         }
         let target = target.map(|(id, _)| id);
         let begun = permit.begin(kind, target);
@@ -128,8 +130,7 @@ impl RequestContext<'_> {
         target: Option<(NodeId, &NodeRecord)>,
     ) -> Result<(), ApiError> {
         let group = &self.group;
-        if group.record.primary.is_some_and(|id| !group.is_dead(id))
-            && let Err(mut refusal) = self.has_reporting_primary()
+        if let Err(mut refusal) = self.has_reporting_primary()
             && !group.could_elect_by_reporting_nodes(target.map(|(id, _)| id))
         {
             if let Err(cause) = self.could_elect(target) {
@@ -140,8 +141,8 @@ impl RequestContext<'_> {
         Ok(())
     }
 
-    /// A switchover would skip the orderly stop of a healthy primary whose first report is still on its way.
-    fn knows_primary(&self) -> Result<(), ApiError> {
+    /// Before the first report of the primary, it cannot be stopped in order, and no standby is known to stream.
+    pub(super) fn knows_primary(&self) -> Result<(), ApiError> {
         let record = self.group.record;
         let is_awaited = |id: &NodeId| self.group.health(*id) == NodeHealth::Unknown;
         let Some(node) = record.primary.filter(is_awaited).and_then(|id| self.group.node(id))
@@ -149,7 +150,7 @@ impl RequestContext<'_> {
             return Ok(());
         };
         let why = Ineligible::Unheard.describe(&node.name);
-        Err(ApiError::new(ErrorReason::NoCandidate, format!("{why}: try again in a moment")))
+        Err(ApiError::new(ErrorReason::Busy, format!("{why}: try again in a moment")))
     }
 
     pub(super) fn has_reporting_primary(&self) -> Result<(), ApiError> {

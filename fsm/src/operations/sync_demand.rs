@@ -4,6 +4,7 @@ use super::context::RequestContext;
 use crate::group::{GroupRecord, GroupSnapshot, NodeRecord};
 use shared::api::{ApiError, ErrorReason};
 use shared::ids::{NodeId, NodeName};
+use std::collections::BTreeSet;
 
 impl RequestContext<'_> {
     /// Refuses a change after which commits could not wait for `number-sync-standbys`. Only an operator lowers that.
@@ -53,23 +54,41 @@ impl RequestContext<'_> {
     /// Refuses a change that would block writes: a standby in the list may have failed, or may not have a copy yet.
     pub(crate) fn keeps_writing(&self, next: &GroupRecord, way_out: &str) -> Result<(), ApiError> {
         let left = GroupSnapshot { record: next, ..self.group }.available_standbys();
-        let demanded = next.number_sync_standbys();
-        if left.len() >= demanded || !self.has_enough() {
+        if left.len() >= next.number_sync_standbys() || !self.has_enough() {
             return Ok(());
         }
-        let absent: Vec<_> = next
-            .eligible_standbys_below(next.primary)
-            .filter(|id| !left.contains(id))
-            .filter_map(|id| next.nodes.get(&id).map(|node| &node.name))
-            .collect();
-        let names: Vec<_> = absent.iter().map(|name| name.as_str()).collect();
-        let message = format!(
-            "all writes would wait: number-sync-standbys would be {demanded}, and {} not available; {way_out}",
-            match names.as_slice() {
-                [one] => format!("{one} is"),
-                several => format!("{} are", several.join(", ")),
-            }
-        );
-        Err(ApiError::about(ErrorReason::TooFewStandbys, message, &absent))
+        Err(writes_would_wait(next, &left, way_out))
     }
+
+    /// The same for a primary that leaves. One standby takes its place, and the others need their keepers to follow that.
+    pub(crate) fn keeps_writing_without_primary(&self) -> Result<(), ApiError> {
+        let record = self.group.record;
+        let mut ready = self.group.available_standbys();
+        ready.retain(|id| !self.group.is_unheard(*id));
+        let are_all_ready =
+            record.eligible_standbys_below(record.primary).all(|id| ready.contains(&id));
+        let left = ready.len().saturating_sub(1);
+        if are_all_ready || left >= record.number_sync_standbys() {
+            return Ok(());
+        }
+        Err(writes_would_wait(record, &ready, "set number-sync-standbys lower first"))
+    }
+}
+
+fn writes_would_wait(next: &GroupRecord, left: &BTreeSet<NodeId>, way_out: &str) -> ApiError {
+    let absent: Vec<_> = next
+        .eligible_standbys_below(next.primary)
+        .filter(|id| !left.contains(id))
+        .filter_map(|id| next.nodes.get(&id).map(|node| &node.name))
+        .collect();
+    let names: Vec<_> = absent.iter().map(|name| name.as_str()).collect();
+    let message = format!(
+        "all writes would wait: number-sync-standbys would be {}, and {} not available; {way_out}",
+        next.number_sync_standbys(),
+        match names.as_slice() {
+            [one] => format!("{one} is"),
+            several => format!("{} are", several.join(", ")),
+        }
+    );
+    ApiError::about(ErrorReason::TooFewStandbys, message, &absent)
 }
