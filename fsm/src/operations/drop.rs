@@ -80,7 +80,7 @@ impl RequestContext<'_> {
             self.knows_primary()?;
             if let Err(cause) = self.has_switchover_target() {
                 let message = format!(
-                    "{name} is the primary and {}; --force drops it nevertheless",
+                    "{name} is the primary and {}; first make a standby ready, or drop it with --force",
                     cause.message
                 );
                 return Err(ApiError::about(ErrorReason::IsPrimary, message, &[name]));

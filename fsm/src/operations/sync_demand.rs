@@ -1,6 +1,7 @@
 //! Refuses requests that would leave commits without the standbys for which they wait.
 
 use super::context::RequestContext;
+use crate::group::eligibility::NodeJob;
 use crate::group::{GroupRecord, GroupSnapshot, NodeRecord};
 use shared::api::{ApiError, ErrorReason};
 use shared::ids::{NodeId, NodeName};
@@ -60,18 +61,20 @@ impl RequestContext<'_> {
         Err(writes_would_wait(next, &left, way_out))
     }
 
-    /// The same for a primary that leaves. One standby takes its place, and the others need their keepers to follow that.
+    /// Refuses the departure of a primary whose successor would lack standbys. Those need their keepers to follow it.
     pub(crate) fn keeps_writing_without_primary(&self) -> Result<(), ApiError> {
         let record = self.group.record;
         let mut ready = self.group.available_standbys();
         ready.retain(|id| !self.group.is_unheard(*id));
         let are_all_ready =
             record.eligible_standbys_below(record.primary).all(|id| ready.contains(&id));
-        let left = ready.len().saturating_sub(1);
+        let has_successor = ready.iter().any(|id| self.group.is_eligible(*id, NodeJob::Candidate));
+        let left = ready.len() - usize::from(has_successor);
         if are_all_ready || left >= record.number_sync_standbys() {
             return Ok(());
         }
-        Err(writes_would_wait(record, &ready, "set number-sync-standbys lower first"))
+        let way_out = "first bring a standby back, or set number-sync-standbys lower";
+        Err(writes_would_wait(record, &ready, way_out))
     }
 }
 

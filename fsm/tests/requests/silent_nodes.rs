@@ -1,7 +1,7 @@
 //! Requests that would stop the primary while a keeper does not report.
 
 use super::{expect, failover, maintenance, switchover, world};
-use crate::group::{ask, healthy, name, primary, run_for, set_formation, standbys};
+use crate::group::{ask, done, healthy, name, primary, run_for, set_formation, set_node, standbys};
 use fsm::group::record::ElectionState;
 use fsm::group::{GroupPhase, GroupRecord, GroupSnapshot};
 use shared::api::OperatorAction;
@@ -147,4 +147,28 @@ fn a_primary_does_not_leave_its_successor_without_a_standby() {
         }
         assert!(ask(&world, &switchover(None)).is_ok());
     }
+}
+
+#[test]
+fn a_successor_outside_the_quorum_leaves_commits_their_standby() {
+    let mut world = healthy(4);
+    let [successor, staying, lost] = standbys(&world).try_into().unwrap();
+    set_node(&mut world, successor, "replication-quorum", "false");
+    set_node(&mut world, staying, "candidate-priority", "0");
+    world.end_keeper(lost);
+    for action in departures(&world) {
+        assert_eq!(ask(&world, &action).err(), None, "{action:?}");
+    }
+}
+
+#[test]
+fn the_advice_for_a_missing_standby_lets_the_primary_leave() {
+    let mut world = healthy(3);
+    world.end_keeper(standbys(&world)[0]);
+    set_formation(&mut world, "number-sync-standbys", "0");
+    let former = primary(&world);
+    let [begin_maintenance, _] = departures(&world);
+    done(&mut world, &begin_maintenance);
+    run_for(&mut world, 60);
+    assert_ne!(primary(&world), former);
 }
