@@ -6,12 +6,16 @@ use crate::options::{KeeperOptions, missing};
 use crate::output::{complain, say, wants_json};
 use crate::run;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use program::arguments::showing;
 use program::logging::{self, LogFormat};
 use program::manual::{self, CompletionOptions, ManualOptions};
 use shared::api::ApiError;
 use shared::version::ProgramVersion;
 use std::ffi::OsString;
 use std::process::ExitCode;
+
+/// The options by which a command finds the node of this host.
+const OF_THE_HOST: &[&str] = &["config", "pgdata", "state-dir", "rest-listen"];
 
 /// The keeper of pgtandem: supervises one PostgreSQL and carries out what the monitor decides.
 #[derive(Debug, Parser)]
@@ -40,14 +44,19 @@ enum KeeperCommand {
     /// Registers the node and sets up its PostgreSQL once, then stops both.
     Create(Box<KeeperOptions>),
     /// Shows this node, also when the monitor or the keeper is down.
+    #[command(mut_args = showing(&[OF_THE_HOST]))]
     Status(Box<KeeperOptions>),
     /// Detaches from a lost monitor without stopping PostgreSQL, until `attach`.
+    #[command(mut_args = showing(&[OF_THE_HOST, &["force", "fenced", "monitor"]]))]
     Detach(Box<DetachOptions>),
     /// Connects to another monitor, without a clone and without stopping PostgreSQL.
+    #[command(mut_args = showing(&[OF_THE_HOST, &["monitor", "join-token"]]))]
     Attach(Box<KeeperOptions>),
-    /// Removes this node from its formation, also when the monitor is down.
+    /// Removes this node from its cluster, also when the monitor is down.
+    #[command(mut_args = showing(&[OF_THE_HOST, &["destroy", "monitor"]]))]
     Drop(Box<DropOptions>),
     /// Prints the key with which a cluster at another site follows this one. It contains passwords.
+    #[command(mut_args = showing(&[OF_THE_HOST, &["site"]]))]
     SiteKey(Box<SiteKeyOptions>),
     /// For `archive_command`: stores a WAL file in the archive, if the keeper allows it.
     WalPush(wal::PushOptions),
@@ -98,7 +107,7 @@ struct DropOptions {
 /// What another site needs to follow this one.
 #[derive(Debug, Args)]
 struct SiteKeyOptions {
-    /// The name of this cluster at the other site [default: that of the formation].
+    /// The name of this cluster at the other site [default: its own name].
     #[arg(long, value_name = "NAME")]
     site: Option<String>,
     #[command(flatten)]
@@ -243,6 +252,16 @@ mod tests {
             |line: &str| program::file::parse::<KeeperFile>(line, OtherKeys::Rejected).is_ok();
         assert_eq!(unlike(&definition, "run", in_file), [""; 0]);
         assert!(!in_file("no-such-option = 1"));
+    }
+
+    #[test]
+    fn the_help_of_a_command_has_its_own_options() {
+        let detach = definition().find_subcommand("detach").cloned().unwrap();
+        let shown = detach.get_arguments().filter(|option| !option.is_hide_set());
+        let names: Vec<_> = shown.filter_map(clap::Arg::get_long).collect();
+        let own = ["force", "fenced", "config", "monitor", "pgdata", "state-dir", "rest-listen"];
+        assert_eq!(names, own);
+        assert!(detach.try_get_matches_from(["detach", "--name", "node1"]).is_ok());
     }
 
     #[test]

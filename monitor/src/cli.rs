@@ -6,6 +6,7 @@ use crate::config::{MonitorConfig, MonitorConfigError, MonitorOptions};
 use crate::http::health::rules_json;
 use crate::run::{self, MonitorRunError, PreparedMonitor};
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use program::arguments::showing;
 use program::file::OtherKeys;
 use program::logging::{self, LogFormat};
 use program::manual::{self, CompletionOptions, ManualOptions};
@@ -19,6 +20,9 @@ use std::process::ExitCode;
 
 /// The default log levels; `PGTANDEM_LOG` overrides them.
 const LOG_LEVELS: &str = "info,sqlx=warn,hyper=warn,reqwest=warn,openraft=off";
+
+/// The options by which a command finds the monitor's data.
+const OF_THE_DATABASE: &[&str] = &["config", "data-dir", "database-url", "bin-dir", "run-as"];
 
 /// The monitor of pgtandem: decides which PostgreSQL server is the primary
 #[derive(Debug, Parser)]
@@ -44,6 +48,7 @@ enum MonitorCommand {
     /// Sets up the data directory, without running
     Init(GivenOptions),
     /// Makes a stopped monitor the only one, if the majority is lost for good or only an old copy is left
+    #[command(mut_args = showing(&[OF_THE_DATABASE, &["yes"]]))]
     Rescue(RescueOptions),
     /// Shows the rules of the state machine
     Rules,
@@ -291,7 +296,7 @@ fn print_rescued(as_json: bool, config: &MonitorConfig, formations: usize) -> io
         );
     }
     print(&format!(
-        "{}: rescued; start this monitor, and it rebuilds its formations ({formations}) from the keepers' saved state",
+        "{}: rescued; start this monitor, and it rebuilds its clusters ({formations}) from the keepers' saved state",
         dir.display()
     ))
 }

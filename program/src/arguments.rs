@@ -1,6 +1,6 @@
 //! Command-line arguments: error messages, and a check that each option can be set in three ways.
 
-use clap::Command;
+use clap::{Arg, Command};
 
 /// The error in one line, without the usage.
 pub fn wrong(error: &clap::Error) -> String {
@@ -18,6 +18,16 @@ pub fn print(error: &clap::Error) {
         drop(std::io::Write::write_all(&mut std::io::stderr(), readable.as_bytes()));
     } else {
         drop(error.print());
+    }
+}
+
+/// For `Command::mut_args`: the help shows only the options with these names. The others are accepted and have no effect,
+/// so that a command can be called with the options of `run`.
+pub fn showing(names: &[&[&'static str]]) -> impl Fn(Arg) -> Arg + use<> {
+    let names = names.concat();
+    move |option| {
+        let is_shown = option.get_long().is_some_and(|name| names.contains(&name));
+        option.hide(!is_shown)
     }
 }
 
@@ -59,7 +69,6 @@ pub fn unlike(program: &Command, command: &str, in_file: impl Fn(&str) -> bool) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Arg;
 
     #[test]
     fn what_can_be_given_in_one_way_only_is_found() {
