@@ -24,7 +24,7 @@ pub enum ClientError {
         error: ApiError,
     },
     /// This node has been dropped from its formation (status 410 of a report or a join).
-    #[error("the node has been dropped from its formation")]
+    #[error("the node has been dropped from its cluster")]
     Dropped,
     /// The answer does not come from a monitor.
     #[error("{url} did not answer like a monitor: {why}")]

@@ -204,7 +204,7 @@ pub struct CommonArgs {
         value_delimiter = ','
     )]
     pub monitor: Vec<MonitorUrl>,
-    /// The formation [default: default]
+    /// The cluster [default: default]
     #[arg(long, global = true, env = "PGTANDEM_FORMATION", value_name = "NAME")]
     pub formation: Option<FormationId>,
     /// Prints JSON, errors included

@@ -238,7 +238,7 @@ pub fn show(context: &CommandContext, result: &OperationResult) -> Result<(), Co
     if context.json {
         return output::json(result);
     }
-    output::text(&format!("{} (formation {})", render(result), context.formation))
+    output::text(&format!("{} (cluster {})", render(result), context.formation))
 }
 
 fn render(result: &OperationResult) -> String {

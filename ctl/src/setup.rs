@@ -80,7 +80,7 @@ struct NewOptions {
     /// several times
     #[arg(long, value_name = "OPTION=VALUE", value_parser = values::pgbackrest_option, hide_env_values = true)]
     pgbackrest: Vec<(String, String)>,
-    /// A setting of the formation, such as node-timeout=5s; may be given several times
+    /// A setting of the cluster, such as node-timeout=5s; may be given several times
     #[arg(long, value_name = "KEY=VALUE", value_parser = values::setting)]
     settings: Vec<(FormationKey, String)>,
     /// A setting of a node, such as node3.zone=b, or its pgdata, waldir, bin-dir or serve-reads; may be given several times
@@ -95,7 +95,7 @@ impl SetupCommand {
     pub async fn run(self, context: &CommandContext) -> Result<CommandExit, CommandFailure> {
         if context.formation.as_str() != "default" {
             return Err(CommandFailure::bad_value(
-                "a new cluster has the formation default; `pgtandem formation create` adds others later",
+                "a new cluster is named default; `pgtandem formation create` adds others later",
             ));
         }
         let (document, text) = match self.what {

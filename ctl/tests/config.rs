@@ -91,10 +91,7 @@ async fn a_change_is_one_request_and_waits_for_the_nodes() {
     assert_eq!((code(&output), &json_of(&output)["outcome"]), (0, &json!("done")));
     assert_eq!(*monitor.looks.lock().unwrap(), 3);
     let output = pgtandem(&["config", "unset", "work_mem", "--no-wait", "--monitor", &url]).await;
-    assert_eq!(
-        String::from_utf8(output.stdout).unwrap(),
-        "done: it is so now (formation default)\n"
-    );
+    assert_eq!(String::from_utf8(output.stdout).unwrap(), "done: it is so now (cluster default)\n");
     assert_eq!(*monitor.looks.lock().unwrap(), 3);
     let asked = monitor.asked();
     assert_eq!(asked.len(), 2);

@@ -7,7 +7,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Formation {{ $labels.formation }} accepts no writes: see pgtandem explain --formation {{ $labels.formation }}."
+          summary: "Cluster {{ $labels.formation }} accepts no writes: see pgtandem explain --formation {{ $labels.formation }}."
       - alert: PgtandemNoLeader
         expr: absent(pgtandem_monitor_leader == 1)
         for: 1m
@@ -47,7 +47,7 @@ groups:
         expr: changes((max by (formation) (pgtandem_group_epoch > 0))[10m:1m]) > 0
         labels: {severity: info}
         annotations:
-          summary: "Formation {{ $labels.formation }} has elected a primary: see pgtandem events --formation {{ $labels.formation }}."
+          summary: "Cluster {{ $labels.formation }} has elected a primary: see pgtandem events --formation {{ $labels.formation }}."
       - alert: PgtandemPromotionRejected
         expr: max by (formation) (delta(pgtandem_group_rejected_promotions[1h])) > 0
         labels: {severity: critical}
@@ -64,19 +64,19 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Formation {{ $labels.formation }} has no automatic failover: run pgtandem resume --formation {{ $labels.formation }}."
+          summary: "Cluster {{ $labels.formation }} has no automatic failover: run pgtandem resume --formation {{ $labels.formation }}."
       - alert: PgtandemDataAtRisk
         expr: pgtandem_group_at_risk_bytes > 16 * 2^20
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Formation {{ $labels.formation }} would lose commits with its primary: see pgtandem explain --formation {{ $labels.formation }}."
+          summary: "Cluster {{ $labels.formation }} would lose commits with its primary: see pgtandem explain --formation {{ $labels.formation }}."
       - alert: PgtandemNoFailover
         expr: max by (formation) (pgtandem_group_ready_for_failover == 0 and pgtandem_group_nodes > 1)
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "Formation {{ $labels.formation }} is not ready for a failover: see pgtandem check --formation {{ $labels.formation }}."
+          summary: "Cluster {{ $labels.formation }} is not ready for a failover: see pgtandem check --formation {{ $labels.formation }}."
       - alert: PgtandemNodeNotReady
         expr: pgtandem_node_failed_conditions > 0
         for: 10m
@@ -154,7 +154,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The other site of {{ $labels.formation }} has written no beat for ten minutes: see pgtandem site status --formation {{ $labels.formation }}."
+          summary: "The other site of {{ $labels.formation }} has written no heartbeat for ten minutes: see pgtandem site status --formation {{ $labels.formation }}."
       - alert: PgtandemCertificateEnding
         expr: (pgtandem_node_certificate_end_timestamp_seconds or pgtandem_certificate_end_timestamp_seconds) - time() < 7 * 86400
         for: 1h

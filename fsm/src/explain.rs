@@ -69,16 +69,16 @@ fn explain_phase(record: &GroupRecord) -> String {
     match &record.phase {
         GroupPhase::Following(cluster) => explain_standby_cluster(record, cluster),
         GroupPhase::Forming if record.nodes.is_empty() => {
-            "the group has no primary yet: no node has joined".to_owned()
+            "the cluster has no primary yet: no node has joined".to_owned()
         }
         GroupPhase::Forming if Some(record.nodes.len()) < record.settings.platform.first_nodes => {
             let joined = record.nodes.len();
             format!(
-                "the group has no primary yet, since a node that has not joined may have its data: start the other keepers, or create an empty cluster with `pgtandem set formation first-nodes {joined}`"
+                "the cluster has no primary yet, since a node that has not joined may have its data: start the other keepers, or create an empty cluster with `pgtandem set formation first-nodes {joined}`"
             )
         }
         GroupPhase::Forming => {
-            "the group has no primary yet: start the keeper of the node that is to be the first one"
+            "the cluster has no primary yet: start the keeper of the node that is to be the first one"
                 .to_owned()
         }
         GroupPhase::Serving => format!("{name} is the primary of epoch {}", record.epoch),
@@ -109,7 +109,7 @@ fn explain_standby_cluster(record: &GroupRecord, cluster: &StandbyCluster) -> St
         Some(leader) => format!("{} replays its archive", record.name_of(leader)),
         None => "no node has a copy yet".to_owned(),
     };
-    format!("the group is a standby cluster of {}: {what}", cluster.of)
+    format!("this is a standby cluster of {}: {what}", cluster.of)
 }
 
 /// What commits wait for under a spec.
@@ -139,8 +139,8 @@ fn explain_sync(record: &GroupRecord) -> String {
 
 fn explain_writable(group: &GroupSnapshot<'_>) -> String {
     match group.accepts_commits() {
-        Some(true) => "the group accepts writes",
-        Some(false) => "the group accepts no writes",
+        Some(true) => "the cluster accepts writes",
+        Some(false) => "the cluster accepts no writes",
         None => "until the primary reports, it is unknown whether commits succeed",
     }
     .to_owned()

@@ -36,7 +36,7 @@ fn agree(world: &SimWorld) {
     let status = status(&GroupSnapshot::new(record, view, now));
     let group = explain(&GroupSnapshot::new(record, view, now), None);
     let explains = |text: &str| group.sentences.iter().any(|sentence| sentence.contains(text));
-    assert_eq!(explains("the group accepts writes"), status.writable, "{group:?}");
+    assert_eq!(explains("the cluster accepts writes"), status.writable, "{group:?}");
     assert_eq!(status.primary.is_some(), record.phase == GroupPhase::Serving, "{status:?}");
     assert_eq!(status.nodes.len(), record.nodes.len());
     assert_eq!(status.sync.pending.is_some(), !record.is_sync_settled(), "{status:?}");

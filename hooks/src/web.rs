@@ -29,7 +29,7 @@ use url::Url;
 #[derive(Debug, thiserror::Error)]
 pub enum WebError {
     /// An invalid file of certificate authorities.
-    #[error("cannot use {} as the file of authorities for https:// hooks (certificates as PEM): {why}", path.display())]
+    #[error("cannot use {} as the CA file for https:// hooks (certificates as PEM): {why}", path.display())]
     Authorities {
         /// The file.
         path: PathBuf,
@@ -80,7 +80,7 @@ impl WebSender {
     /// Sends one POST request. Dropping the future cancels it.
     pub(crate) async fn post(&self, url: &Url, id: &str, body: String) -> RunOutcome {
         if self.has_no_roots && url.scheme() == "https" {
-            let why = "this host has no certificates of authorities: install the package ca-certificates, or name a file with --hook-ca-file";
+            let why = "this host has no CA certificates: install the package ca-certificates, or name a file with --hook-ca-file";
             return RunOutcome::Failed(why.to_owned());
         }
         let request = match request(url, id, body) {
@@ -117,7 +117,7 @@ fn authorities_in(path: &Path) -> Result<RootCertStore, WebError> {
 fn authorities_of_this_host() -> RootCertStore {
     let found = rustls_native_certs::load_native_certs();
     for error in &found.errors {
-        tracing::warn!("cannot read some certificates of authorities: {}", in_full(error));
+        tracing::warn!("cannot read some CA certificates: {}", in_full(error));
     }
     let mut roots = RootCertStore::empty();
     // Old certificates that cannot be parsed are skipped.
@@ -180,9 +180,7 @@ async fn beginning(mut body: Incoming) -> Vec<u8> {
 /// Adds a hint for the most common error.
 fn with_hint(why: String) -> String {
     if why.contains("UnknownIssuer") {
-        format!(
-            "{why}: its certificate is signed by an unknown authority; add that with --hook-ca-file"
-        )
+        format!("{why}: its certificate is signed by an unknown CA; add that with --hook-ca-file")
     } else {
         why
     }

@@ -232,7 +232,7 @@ impl MonitorLink {
             && is_present
             && let Err(error) = self.client.credentials().trust_only(authority)
         {
-            tracing::warn!("the monitor has sent an authority that cannot be used: {error}");
+            tracing::warn!("the monitor has sent a CA that cannot be used: {error}");
         }
         let all = urls::in_order(&[open.named.clone(), open.copies.monitors()].concat(), &listed);
         if all != self.client.monitors() {

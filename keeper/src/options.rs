@@ -51,7 +51,7 @@ pub(crate) struct KeeperOptions {
     /// localhost].
     #[arg(long, env = "PGTANDEM_LISTEN_ADDRESSES")]
     pub(crate) listen_addresses: Option<String>,
-    /// The formation [default: default].
+    /// The cluster [default: default].
     #[arg(long, env = "PGTANDEM_FORMATION")]
     pub(crate) formation: Option<String>,
     /// 0 to 100; of equally fit nodes, the highest is promoted; 0: only by an operator [default: 50].
@@ -66,7 +66,7 @@ pub(crate) struct KeeperOptions {
     /// The machine that this container runs on. `pgtandem check` warns of two nodes on one.
     #[arg(long, env = "PGTANDEM_MACHINE", value_name = "NAME")]
     pub(crate) machine: Option<String>,
-    /// Without a state, this node takes the place of a lost member with its name or address, and waits until that is
+    /// Without a state, this node takes the place of a lost one with its name or address, and waits until that is
     /// safe. A node that was forgotten or dropped by force joins again [default: false].
     #[arg(long, env = "PGTANDEM_REPLACE", value_name = "BOOL", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, default_missing_value = "true")]
@@ -99,7 +99,7 @@ pub(crate) struct KeeperOptions {
     /// Whether load balancers may send reads to this node while it is a standby [default: true].
     #[arg(long, env = "PGTANDEM_SERVE_READS", value_name = "BOOL", value_parser = BoolishValueParser::new())]
     pub(crate) serve_reads: Option<bool>,
-    /// A new formation becomes a standby cluster of this outside primary, such as 'host=db1 user=replicator', until
+    /// A new cluster follows this outside primary, such as 'host=db1 user=replicator', until
     /// `pgtandem site promote`.
     #[arg(long, env = "PGTANDEM_FOLLOW", value_name = "CONNINFO", hide_env_values = true)]
     pub(crate) follow: Option<String>,
@@ -110,7 +110,7 @@ pub(crate) struct KeeperOptions {
     pub(crate) application: application::ApplicationOptions,
     #[command(flatten)]
     pub(crate) new_cluster: new_cluster::NewClusterOptions,
-    /// The managed block of `pg_hba.conf`: manage (a line per member), lan (own networks) or skip.
+    /// The managed block of `pg_hba.conf`: manage (a line per node), lan (own networks) or skip.
     #[arg(long, env = "PGTANDEM_HBA", value_enum)]
     pub(crate) hba: Option<HbaOptions>,
     /// Who configures the encryption of connections to PostgreSQL [default: manage, if the monitor has an https://
@@ -123,7 +123,7 @@ pub(crate) struct KeeperOptions {
     /// The maximum rate of a clone, in bytes a second, such as 100M [default: none, or 60% of a link below 30 MB a second].
     #[arg(long, env = "PGTANDEM_MAX_RATE", value_parser = values::rate)]
     pub(crate) max_rate: Option<String>,
-    /// How much WAL any replication slot may keep [default: as in postgresql.conf, else 16GB for those of members].
+    /// How much WAL any replication slot may keep [default: as in postgresql.conf, else 16GB for those of standbys].
     #[arg(long, env = "PGTANDEM_MAX_SLOT_WAL_KEEP_SIZE", value_parser = values::size)]
     pub(crate) max_slot_wal_keep_size: Option<String>,
     /// The superuser of the cluster [default: postgres].

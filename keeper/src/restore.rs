@@ -269,7 +269,7 @@ impl RestoreJob<'_> {
 
     fn own_command(&self, text: &str) -> Result<Command, RestoreError> {
         if !storage::tablespaces(&self.node().data_dir).is_empty() {
-            let why = "a command would restore the tablespaces over those of this node: use pgBackRest, or a new group on other hosts";
+            let why = "a command would restore the tablespaces over those of this node: use pgBackRest, or a new cluster on other hosts";
             return Err(RestoreError::Other(why.to_owned()));
         }
         let mut command = crate::options::create::script(text, &self.copy.instance);

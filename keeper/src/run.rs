@@ -86,7 +86,7 @@ async fn start(config: KeeperConfig, until: RunUntil) -> Result<ExitCode, ApiErr
         return destroy_the_rest(&config, &instance, &state).await;
     }
     if state.dropped {
-        return Err(dropped("its formation", &config.state_dir));
+        return Err(dropped("its cluster", &config.state_dir));
     }
     identity::check_original(&config.state_dir)?;
     identity::begin(&config, &store, &mut state).map_err(|error| state_failure(&error))?;

@@ -141,7 +141,7 @@ impl UpgradeWork {
             let is_late = |(_, since): &mut (_, Instant)| since.elapsed() > LONGEST_PREPARED;
             if upgrade.stage == UpgradeStage::Preparing && self.prepared.take_if(is_late).is_some()
             {
-                self.fail(local, server, "it has waited a minute for the group".to_owned());
+                self.fail(local, server, "it has waited a minute for the cluster".to_owned());
             }
             self.begin_due_job(local, server, upgrade);
         }

@@ -179,7 +179,7 @@ impl AccessControl {
         }
         let Some(known) = of_formation.find(|known| Some(&known.hash) == hash.as_ref()) else {
             let message = format!(
-                "this formation requires a join token, and this is not one of them: create one with 'pgtandem token create --formation {formation}'"
+                "this cluster requires a join token, and this is not one of them: create one with 'pgtandem token create --formation {formation}'"
             );
             return Err(ApiError::new(ErrorReason::BadToken, message));
         };

@@ -115,13 +115,13 @@ impl MonitorCertificate {
         let ends_at = self.authority_ends_at()?;
         let day = ends_at.format("%Y-%m-%d");
         (ends_at - clock::wall() < AUTHORITY_SOON).then(|| {
-            format!("the certificate authority ends on {day}, and then all verified connections fail: run 'pgtandem tls rotate-authority'")
+            format!("the CA ends on {day}, and then all verified connections fail: run 'pgtandem tls rotate-authority'")
         })
     }
 
     /// A warning for `status` if this may not be the monitor that belongs at its address.
     pub fn foreign_warning(&self) -> Option<String> {
-        let warning = "keepers or monitors of another authority keep calling this monitor. If its directory was lost, it is a separate one now: add no node, and start it on an empty directory with --join, or with --adopt if no other monitor is left. After --adopt, run `pgtandem-keeper attach` with a new join token on each data host";
+        let warning = "keepers or monitors of another CA keep calling this monitor. If its directory was lost, it is a separate one now: add no node, and start it on an empty directory with --join, or with --adopt if no other monitor is left. After --adopt, run `pgtandem-keeper attach` with a new join token on each data host";
         self.foreign.keep_calling().then(|| warning.to_owned())
     }
 

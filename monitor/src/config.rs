@@ -68,7 +68,7 @@ pub struct MonitorOptions {
     /// Where this monitor runs
     #[command(flatten)]
     pub platform: PlatformOptions,
-    /// How the first formation is set up
+    /// How the first cluster is set up
     #[command(flatten)]
     pub first: FirstSettings,
 }

@@ -146,7 +146,7 @@ impl GroupTask {
         }
         self.answers.release_all();
         self.answer(clock::millis());
-        tracing::debug!(formation.id = %self.record.formation, "the group's task has stopped");
+        tracing::debug!(formation.id = %self.record.formation, "the cluster's task has stopped");
     }
 
     fn turn(&mut self, commands: &mut mpsc::Receiver<GroupCommand>) {
@@ -306,7 +306,7 @@ impl GroupTask {
 
     fn queue(&mut self, request: DecisionRequest) {
         if self.requests.len() >= REQUESTS_WAITING {
-            let message = "too many requests are waiting for this formation: try again";
+            let message = "too many requests are waiting for this cluster: try again";
             request.refuse(ApiError::new(ErrorReason::Busy, message));
         } else {
             self.requests.push_back(request);
@@ -345,7 +345,7 @@ impl GroupTask {
             if self.rounds == ROUNDS {
                 tracing::error!(
                     formation.id = %self.record.formation,
-                    "the group did not settle after {ROUNDS} consecutive decisions: waiting"
+                    "the cluster did not settle after {ROUNDS} consecutive decisions: waiting"
                 );
             }
             self.commit(decision);

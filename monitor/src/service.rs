@@ -351,7 +351,7 @@ impl MonitorService {
                 );
             }
             let message =
-                format!("there is no formation {formation}; there is: {}", known.join(", "));
+                format!("there is no cluster {formation}; there is: {}", known.join(", "));
             ApiError::new(ErrorReason::UnknownFormation, message)
         })
     }

@@ -119,7 +119,7 @@ impl CertificateAuthority {
         certificates += &stored.certificate;
         let issuer = Issuer::from_ca_cert_pem(&stored.certificate, key)?;
         let root = CertificateDer::from_pem_slice(stored.certificate.as_bytes());
-        let root = root.map_err(|error| TlsError::Pem(format!("the authority: {error}")))?;
+        let root = root.map_err(|error| TlsError::Pem(format!("the CA: {error}")))?;
         Ok(Self { issuer, root, certificates })
     }
 

@@ -47,7 +47,7 @@ pub enum ServerKind {
 /// The server's certificate is not signed by a trusted authority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "its certificate is not from the authority that the token names: this is another monitor, or the token is one of another monitor"
+    "its certificate is not from the CA that the token names: this is another monitor, or the token is one of another monitor"
 )]
 pub struct StrangeAuthority;
 
@@ -226,7 +226,7 @@ fn describe(why: &CertificateError) -> String {
         return other.0.to_string();
     }
     if *why == CertificateError::UnknownIssuer {
-        return "its certificate is from an authority that this host does not know: use a token of the monitor, which names its authority".to_owned();
+        return "its certificate is from a CA that this host does not know: use a token of the monitor, which names its CA".to_owned();
     }
     if matches!(why, CertificateError::Expired | CertificateError::ExpiredContext { .. }) {
         return "its certificate has expired, or the clock of this host is wrong".to_owned();

@@ -106,9 +106,9 @@ macro_rules! timers {
                 Balancer => "balancer",
                 /// Further names for the certificates of the nodes, separated by commas
                 CertificateNames => "certificate-names",
-                /// How long a member may be dead before it is dropped
+                /// How long a node may be dead before it is dropped
                 ForgetAfter => "forget-after",
-                /// How many nodes the platform runs: a dead member is dropped once so many others report
+                /// How many nodes the platform runs: a dead node is dropped once so many others report
                 NodeCount => "node-count",
                 /// How many nodes must have joined before an empty cluster is created
                 FirstNodes => "first-nodes",

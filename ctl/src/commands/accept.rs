@@ -16,7 +16,7 @@ pub struct AcceptCommand {
 
 #[derive(Debug, clap::Subcommand)]
 enum AcceptSubject {
-    /// Lets this formation write to an archive that another one has used, which must be gone for good, or to a new, empty one
+    /// Lets this cluster write to an archive that another one has used, which must be gone for good, or to a new, empty one
     Archive {
         #[command(flatten)]
         wait: WaitOptions,
@@ -26,7 +26,7 @@ enum AcceptSubject {
         #[command(flatten)]
         wait: WaitOptions,
     },
-    /// Makes the timeline of a manually promoted node the formation's; what the other nodes have is discarded
+    /// Makes the timeline of a manually promoted node the cluster's; what the other nodes have is discarded
     Timeline {
         /// Its number, as `pgtandem timelines` shows it
         timeline: u32,

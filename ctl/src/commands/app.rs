@@ -108,7 +108,7 @@ impl AppCommand {
                 "uri": uris.first(), "uris": uris, "root_certificate": root,
             }))?;
         } else {
-            output::note(&format!("{} (formation {formation})", result.reason));
+            output::note(&format!("{} (cluster {formation})", result.reason));
             if password.is_some() {
                 output::note("the connection string has the password, which is not shown again");
             }
@@ -160,7 +160,7 @@ impl NewApplication {
             (None, None) => return Ok(TlsOptions::default()),
             (None, Some(_)) => {
                 return Err(CommandFailure::bad_value(
-                    "no node has a certificate of the monitor's authority: see `pgtandem status`, or leave out --save-root",
+                    "no node has a certificate of the monitor's CA: see `pgtandem status`, or leave out --save-root",
                 ));
             }
         };

@@ -86,11 +86,11 @@ fn render(found: &GroupReadiness) -> String {
     }
     let formation = &found.formation;
     match found.failed.len() {
-        0 if found.ready => lines.push(format!("formation {formation} is ready for a failover")),
+        0 if found.ready => lines.push(format!("cluster {formation} is ready for a failover")),
         0 => {}
-        1 => lines.push(format!("formation {formation} is not ready: 1 check has failed")),
+        1 => lines.push(format!("cluster {formation} is not ready: 1 check has failed")),
         count => {
-            lines.push(format!("formation {formation} is not ready: {count} checks have failed"));
+            lines.push(format!("cluster {formation} is not ready: {count} checks have failed"));
         }
     }
     lines.join("\n")

@@ -209,7 +209,7 @@ fn client(cluster: &DemoCluster) -> Result<MonitorClient, CommandFailure> {
 }
 
 fn formation() -> Result<FormationId, CommandFailure> {
-    "default".parse().map_err(|_| fault("no default formation"))
+    "default".parse().map_err(|_| fault("no default cluster"))
 }
 
 /// Whether every node has reached its goal and the sync set is complete.

@@ -8,7 +8,7 @@ use crate::prediction::DryRun;
 use shared::api::OperatorAction;
 use shared::ids::NodeName;
 
-/// Removes a node from the formation permanently
+/// Removes a node from the cluster permanently
 #[derive(Debug, clap::Args)]
 pub struct DropCommand {
     #[command(subcommand)]

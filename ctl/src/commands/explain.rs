@@ -8,7 +8,7 @@ use shared::api::{GroupExplanation, OutageEstimate, Succession};
 use shared::ids::NodeName;
 use shared::span::format_ms;
 
-/// Explains the current state, what the formation is waiting for, and what would happen next
+/// Explains the current state, what the cluster is waiting for, and what would happen next
 #[derive(Debug, clap::Args)]
 pub struct ExplainCommand {
     /// Only this node

@@ -10,7 +10,7 @@ use shared::api::{CreateFormation, FormationSummary};
 use shared::ids::FormationId;
 use shared::settings::GroupSettings;
 
-/// Lists, creates and drops formations
+/// Lists, creates and drops clusters
 #[derive(Debug, clap::Args)]
 pub struct FormationCommand {
     #[command(subcommand)]
@@ -19,9 +19,9 @@ pub struct FormationCommand {
 
 #[derive(Debug, clap::Subcommand)]
 enum FormationAction {
-    /// Lists all formations
+    /// Lists all clusters
     List,
-    /// Creates a formation
+    /// Creates a cluster
     Create {
         /// Its name
         name: FormationId,
@@ -29,7 +29,7 @@ enum FormationAction {
         #[arg(long, value_name = "NUMBER")]
         number_sync_standbys: Option<u32>,
     },
-    /// Drops a formation that has no nodes
+    /// Drops a cluster that has no nodes
     Drop {
         /// Its name
         name: FormationId,
@@ -47,16 +47,12 @@ impl FormationCommand {
                 say(
                     context,
                     &created,
-                    &format!("formation {} is ready for its keepers", created.name),
+                    &format!("cluster {} is ready for its keepers", created.name),
                 )?;
             }
             FormationAction::Drop { name } => {
                 client.drop_formation(&name).await?;
-                say(
-                    context,
-                    &json!({ "dropped": name }),
-                    &format!("formation {name} was dropped"),
-                )?;
+                say(context, &json!({ "dropped": name }), &format!("cluster {name} was dropped"))?;
             }
         }
         Ok(CommandExit::Done)

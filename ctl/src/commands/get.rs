@@ -13,7 +13,7 @@ use shared::named::UnknownName;
 use shared::settings::{FormationKey, NodeKey, duration_text};
 use std::str::FromStr;
 
-/// Shows the settings of a node or of the formation
+/// Shows the settings of a node or of the cluster
 #[derive(Debug, clap::Args)]
 pub struct GetCommand {
     #[command(subcommand)]
@@ -30,7 +30,7 @@ enum GetScope {
         #[arg(value_parser = node_key())]
         key: Option<NodeKey>,
     },
-    /// Shows the formation's settings, or one of them, with the values in force
+    /// Shows the cluster's settings, or one of them, with the values in force
     Formation {
         /// Only this setting
         #[arg(value_parser = formation_key())]
@@ -94,7 +94,7 @@ async fn get_node(
 ) -> Result<CommandExit, CommandFailure> {
     let status = context.client()?.status(&context.formation, None, 0).await?;
     let Some(node) = status.nodes.iter().find(|node| node.name == *name) else {
-        let message = format!("formation {} has no node {name}", context.formation);
+        let message = format!("cluster {} has no node {name}", context.formation);
         return Err(CommandFailure::new(CommandExit::BadArguments, "unknown_node", message));
     };
     match key {

@@ -19,7 +19,7 @@ use shared::ids::InvalidName;
 use shared::settings::{GroupTimers, parse_duration};
 use shared::size::ByteSize;
 
-/// Prints a configuration of HAProxy for the formation
+/// Prints a configuration of HAProxy for the cluster
 #[derive(Debug, clap::Args)]
 pub struct HaproxyCommand {
     /// Address for writes, forwarded to the primary [default: *:5000, or the port of the setting balancer]
@@ -32,7 +32,7 @@ pub struct HaproxyCommand {
     /// Maximum lag of a standby that serves reads
     #[arg(long, value_name = "SIZE", default_value = "16MB", allow_negative_numbers = true)]
     max_lag: ByteSize,
-    /// Interval between health checks of each keeper [default: a quarter of the formation's lease]
+    /// Interval between health checks of each keeper [default: a quarter of the cluster's lease]
     #[arg(long, value_name = "DURATION", value_parser = duration, allow_negative_numbers = true)]
     check_interval: Option<u64>,
     /// Address of HAProxy's statistics page [default: none]

@@ -133,7 +133,7 @@ async fn edit(
     wait: &WaitOptions,
 ) -> Result<CommandExit, CommandFailure> {
     let path = editor::write(&format!(
-        "# Access rules of all nodes of formation {}, as in pg_hba.conf. The first that matches counts.\n\
+        "# Access rules of all nodes of cluster {}, as in pg_hba.conf. The first that matches counts.\n\
          # TYPE DATABASE USER ADDRESS METHOD. A comment is kept if it follows a rule on its line.\n\n{}",
         config.formation,
         config.hba.iter().flat_map(|rule| [rule.as_str(), "\n"]).collect::<String>()

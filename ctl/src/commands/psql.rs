@@ -109,7 +109,7 @@ impl PsqlCommand {
             CommandFailure::new(
                 exit,
                 reason,
-                format!("formation {} has no {what}: see `pgtandem status`", status.formation),
+                format!("cluster {} has no {what}: see `pgtandem status`", status.formation),
             )
         };
         if let Some(name) = &self.node {

@@ -41,7 +41,7 @@ pub(super) async fn restart_in_turn(
     wait: &WaitOptions,
 ) -> Result<CommandExit, CommandFailure> {
     if status.primary.is_none() && status.standby_cluster.is_none() {
-        let message = "the group has no primary; see `pgtandem explain`";
+        let message = "the cluster has no primary; see `pgtandem explain`";
         return Err(CommandFailure::new(CommandExit::Refused, "no_primary", message));
     }
     let is_primary = |node: &NodeStatus| status.primary.as_ref() == Some(&node.name);

@@ -13,7 +13,7 @@ use std::io::{IsTerminal as _, stdin};
 /// How long the monitor may take to describe the restore, in seconds.
 const PLAN_LIMIT: u64 = 30;
 
-/// Sets the whole formation back to an earlier state, from its backups
+/// Sets the whole cluster back to an earlier state, from its backups
 ///
 /// The primary first restores a copy beside its data, and continues to serve. If that fails, nothing has changed. Then
 /// the copy replaces the data of all nodes, and all later commits are given up.
@@ -94,7 +94,7 @@ fn confirm(context: &CommandContext, plan: &str) -> Result<(), CommandFailure> {
         return refused(format!("add --yes to confirm this: {plan}"));
     }
     let (formation, mut answer) = (&context.formation, String::new());
-    output::note(&format!("{plan}.\nTo continue, type the name of the formation ({formation}):"));
+    output::note(&format!("{plan}.\nTo continue, type the name of the cluster ({formation}):"));
     stdin().read_line(&mut answer)?;
     if answer.trim() != formation.as_str() {
         return refused("not confirmed; nothing was changed".to_owned());

@@ -15,7 +15,7 @@ use shared::size::ByteSize;
 /// The risk of `max-data-loss` that its limit does not cover.
 pub const UNFENCED_PRIMARY: &str = "a primary that loses both its keeper and its network can commit beside its successor, unless it has a watchdog: see docs/start/plan.md#watchdog";
 
-/// Changes a setting of a node or of the formation
+/// Changes a setting of a node or of the cluster
 #[derive(Debug, clap::Args)]
 pub struct SetCommand {
     #[command(subcommand)]
@@ -37,7 +37,7 @@ enum SetScope {
         #[command(flatten)]
         wait: WaitOptions,
     },
-    /// Changes a setting of the formation
+    /// Changes a setting of the cluster
     Formation {
         /// The setting
         #[arg(value_parser = formation_key())]

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use shared::api::FormationSettings;
 use shared::settings::FormationKey;
 
-/// Shows the formation's settings with the values in force
+/// Shows the cluster's settings with the values in force
 #[derive(Debug, clap::Args)]
 pub struct SettingsCommand {}
 

@@ -31,9 +31,9 @@ enum SiteAction {
         #[command(flatten)]
         wait: WaitOptions,
     },
-    /// Makes the formation a standby cluster, before its first keeper starts
+    /// Makes this a standby cluster, before its first keeper starts
     Follow {
-        /// The name of this site [default: that of the formation]
+        /// The name of this site [default: that of the cluster]
         name: Option<String>,
         /// The output of `pgtandem-keeper site-key` at the other site, which contains passwords
         #[arg(long, value_name = "FILE")]
@@ -195,7 +195,7 @@ async fn follow(
         output::json(&followed)?;
     } else {
         output::text(&format!(
-            "formation {formation} is a standby cluster of {other}; start its keepers with the archive options of {other}"
+            "{formation} is a standby cluster of {other}; start its keepers with the archive options of {other}"
         ))?;
     }
     Ok(CommandExit::Done)

@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Shorter round trips are only in the JSON.
 const SHOWN_ROUND_TRIP_MS: u64 = 2;
 
-/// Shows the formation and its nodes
+/// Shows the cluster and its nodes
 #[derive(Debug, clap::Args)]
 pub struct StatusCommand {
     /// Waits for a revision newer than this

@@ -7,7 +7,7 @@ use crate::output;
 use crate::text::{TextTable, bytes, names, or_dash};
 use shared::api::{GroupTimelines, StrayStatus, TimelineState, TimelineStatus};
 
-/// Shows the formation's timelines: which node was the primary when, and why it changed
+/// Shows the cluster's timelines: which node was the primary when, and why it changed
 #[derive(Debug, clap::Args)]
 pub struct TimelinesCommand {}
 
@@ -87,7 +87,7 @@ fn off_history(stray: &StrayStatus) -> String {
         .collect();
     let lost = if lost.is_empty() { "no known data".to_owned() } else { lost.join(", ") };
     format!(
-        "{} is on its own timeline {}, which forked from timeline {} at {} and belongs to no epoch; `pgtandem accept timeline {} --reason TEXT` would make it the group's and discard {lost}",
+        "{} is on its own timeline {}, which forked from timeline {} at {} and belongs to no epoch; `pgtandem accept timeline {} --reason TEXT` would make it the cluster's and discard {lost}",
         stray.node, stray.timeline, stray.parent, stray.fork_lsn, stray.timeline
     )
 }
@@ -148,7 +148,7 @@ mod tests {
              5         2      never begun  node2    -                        -               -\n\
              \n3: primary-dead: primary node1 failed\n\
              \nnode3 is on its own timeline 4, which forked from timeline 3 at 0/30000F0 and belongs to no \
-             epoch; `pgtandem accept timeline 4 --reason TEXT` would make it the group's and discard \
+             epoch; `pgtandem accept timeline 4 --reason TEXT` would make it the cluster's and discard \
              200 B of node2\n"
         );
     }

@@ -29,7 +29,7 @@ enum TlsAction {
     Root,
     /// Replaces the CA: all nodes get new certificates, and clients may trust either CA
     RotateAuthority {
-        /// Ends the trust in the former authority; operators and programs need tokens that name the new one
+        /// Ends the trust in the former CA; operators and programs need tokens that name the new one
         #[arg(long)]
         finish: bool,
         /// Maximum time to wait for the nodes, in seconds; they continue to get certificates
@@ -82,10 +82,10 @@ async fn rotate_authority(
             "pgtandem: these nodes do not have new certificates yet: {nodes}; start or upgrade their keepers, and run this command again"
         ));
     } else if finish {
-        output::text("the former authority is trusted no longer")?;
+        output::text("the former CA is trusted no longer")?;
     } else {
         output::text(
-            "all nodes have new certificates, and both authorities are trusted. Give operators and programs new tokens, and clients the new 'pgtandem tls root'. Then run 'pgtandem tls rotate-authority --finish'",
+            "all nodes have new certificates, and both CAs are trusted. Give operators and programs new tokens, and clients the new 'pgtandem tls root'. Then run 'pgtandem tls rotate-authority --finish'",
         )?;
     }
     Ok(if *done { CommandExit::Done } else { CommandExit::TimedOut })

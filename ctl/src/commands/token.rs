@@ -21,7 +21,7 @@ pub struct TokenCommand {
 enum TokenAction {
     /// Creates a token and prints it; it cannot be shown again
     Create {
-        /// join: keepers may join the formation. monitor: further monitors may join. viewer: may read. operator: may
+        /// join: keepers may join the cluster. monitor: further monitors may join. viewer: may read. operator: may
         /// also change settings and the primary. admin: may also drop nodes, accept data loss and manage tokens
         #[arg(long, default_value_t = TokenRole::Join)]
         role: TokenRole,

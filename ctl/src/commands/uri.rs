@@ -43,7 +43,7 @@ pub struct UriCommand {
     /// Adds the nodes of the other site, so that clients find the primary after a change of the active site
     #[arg(long)]
     all_sites: bool,
-    /// Names the nodes, even if the formation has a virtual IP or a load balancer
+    /// Names the nodes, even if the cluster has a virtual IP or a load balancer
     #[arg(long)]
     direct: bool,
 }

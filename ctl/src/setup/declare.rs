@@ -16,7 +16,7 @@ use std::time::Duration;
 
 #[derive(Debug, clap::Args)]
 pub struct DeclareOptions {
-    /// A setting of the formation
+    /// A setting of the cluster
     #[arg(long, value_name = "KEY=VALUE", value_parser = values::setting)]
     setting: Vec<(FormationKey, String)>,
     /// A parameter of PostgreSQL; the value `default` removes it

@@ -110,7 +110,7 @@ fn old_record(group: &GroupSnapshot<'_>) -> Option<String> {
 fn no_primary(group: &GroupSnapshot<'_>) -> Option<String> {
     let phase = &group.record.phase;
     (*phase != GroupPhase::Serving && !group.record.is_following())
-        .then(|| format!("there is no primary: the group is {}", phase.kind().as_str()))
+        .then(|| format!("there is no primary: the cluster is {}", phase.kind().as_str()))
 }
 
 fn dead_primary(group: &GroupSnapshot<'_>) -> Option<String> {
@@ -197,7 +197,7 @@ fn unheard(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
         && let Some(epoch) = contradicts(group.record, &saved.assignment)
     {
         return Some(format!(
-            "{name} has a different epoch {epoch} than this group and gets no assignment; drop it with --force, remove its data and state directories, and let it join again"
+            "{name} has a different epoch {epoch} than this cluster and gets no assignment; drop it with --force, remove its data and state directories, and let it join again"
         ));
     }
     match group.health(id) {
@@ -231,7 +231,7 @@ fn down(_: &GroupSnapshot<'_>, checked: &CheckedNode<'_>) -> Option<String> {
 fn diverged(group: &GroupSnapshot<'_>, checked: &CheckedNode<'_>) -> Option<String> {
     let timeline = checked.report.postgres.timeline?;
     let text = format!(
-        "{} is on timeline {timeline}, which is not the group's; `pgtandem timelines` says more",
+        "{} is on timeline {timeline}, which is not the cluster's; `pgtandem timelines` says more",
         checked.node.name
     );
     group.record.lineage.epoch_of(timeline).is_none().then_some(text)

@@ -34,6 +34,6 @@ pub(crate) fn only_others_left(group: &GroupSnapshot<'_>) -> Option<String> {
             && group.report(*id).is_some_and(|it| it.end.is_none())
     };
     (!living.is_empty() && living.iter().all(is_outside)).then(|| format!(
-        "the data of {} are not of this group's history, so no failover can use them: bring another node back, or see \"If a node has newer data\" in docs/start/adopt.md",
+        "the data of {} are not of this cluster's history, so no failover can use them: bring another node back, or see \"If a node has newer data\" in docs/start/adopt.md",
         group.record.names_of(&living)))
 }

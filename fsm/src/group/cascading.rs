@@ -77,7 +77,7 @@ impl GroupSnapshot<'_> {
     /// Why no standby can stream from this node, if that is certain already.
     pub(crate) fn cannot_send(&self, id: NodeId) -> Option<String> {
         let Some(node) = self.node(id) else {
-            return Some(format!("{} has left the group", self.record.name_of(id)));
+            return Some(format!("{} has left the cluster", self.record.name_of(id)));
         };
         Some(self.ineligible(id, NodeJob::Upstream)?.describe(&node.name))
     }

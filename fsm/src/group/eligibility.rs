@@ -161,7 +161,7 @@ impl Ineligible {
     /// A sentence about the node, with the command that helps.
     pub(crate) fn describe(&self, name: &NodeName) -> String {
         match self {
-            Self::NotInGroup => format!("{name} is not in the group"),
+            Self::NotInGroup => format!("{name} is not in the cluster"),
             Self::Maintenance => {
                 format!("{name} is in maintenance; `pgtandem maintenance off {name}` ends that")
             }
@@ -179,7 +179,7 @@ impl Ineligible {
                 "{name} is being copied; without a primary, `pgtandem failover --allow-data-loss` uses its old data"
             ),
             Self::Diverged => format!(
-                "{name} is on a timeline that was begun outside pgtandem; `pgtandem timelines` shows how to make its data the group's"
+                "{name} is on a timeline that was begun outside pgtandem; `pgtandem timelines` shows how to make its data the cluster's"
             ),
             Self::Stopping => format!("the keeper of {name} was asked to stop"),
             Self::Vetoed(why) => {

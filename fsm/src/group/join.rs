@@ -37,7 +37,7 @@ pub fn join(
         && !is_other_version(record, request, system_identifier)
     {
         let message = format!(
-            "the data directory of {} holds another cluster: its system identifier is {system_identifier}, that of formation {} is {own}; give an empty directory, or join another formation",
+            "the data directory of {} holds another cluster: its system identifier is {system_identifier}, that of cluster {} is {own}; give an empty directory, or join another cluster",
             request.name, record.formation
         );
         return Err(refused(ErrorReason::OtherCluster, message, &request.name));
@@ -81,7 +81,7 @@ fn check_founding(record: &GroupRecord, request: &JoinRequest) -> Result<(), Api
     }
     let founder = record.primary.map_or_default(|id| record.name_of(id));
     let message = format!(
-        "the data directory of {} holds another cluster than the one that {founder} is creating for formation {}; to use it, drop {founder} and start this keeper first",
+        "the data directory of {} holds another cluster than {}, which {founder} is creating; to use these data, drop {founder} and start this keeper first",
         request.name, record.formation
     );
     Err(refused(ErrorReason::OtherCluster, message, &request.name))
@@ -218,7 +218,7 @@ fn unknown(
 ) -> Result<AcceptedJoin, ApiError> {
     if was_dropped(record, id, secret) {
         let message = format!(
-            "node {id} is not part of formation {} any more: it was dropped; remove its state directory to join as a new node",
+            "node {id} is not part of cluster {} any more: it was dropped; remove its state directory to join as a new node",
             record.formation
         );
         return Err(refused(ErrorReason::Dropped, message, &request.name));
@@ -247,7 +247,7 @@ pub fn was_dropped(record: &GroupRecord, id: NodeId, secret: &str) -> bool {
 /// The refusal for a node that was never in this monitor's record.
 pub fn never_known(record: &GroupRecord, id: NodeId) -> String {
     format!(
-        "this monitor never knew node {id} of formation {}; if the monitor's directory was lost, start the monitor on an empty one with `pgtandem-monitor run --adopt`; to join as a new node, remove the keeper's state directory and its data",
+        "this monitor never knew node {id} of cluster {}; if the monitor's directory was lost, start the monitor on an empty one with `pgtandem-monitor run --adopt`; to join as a new node, remove the keeper's state directory and its data",
         record.formation
     )
 }

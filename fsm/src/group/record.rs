@@ -291,7 +291,7 @@ impl GroupRecord {
     /// Why the record is in quarantine.
     pub fn quarantine(&self) -> Option<&'static str> {
         let why = if self.epoch == Epoch(0) {
-            "this monitor has no record of the group"
+            "this monitor has no record of the cluster"
         } else if self.is_rescued {
             "this monitor was rescued, and may lack later decisions"
         } else {

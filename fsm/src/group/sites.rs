@@ -82,7 +82,7 @@ impl<'a> GroupSnapshot<'a> {
         } else if let Some(why) = &seen.beat.unable {
             why
         } else if is_silent(site.terms.of(site.number)?, seen) {
-            "its beats have ended"
+            "its heartbeats have ended"
         } else if position.is_some_and(|position| lineage.shared_part(position) != position) {
             "it has WAL that this site has given up"
         } else {

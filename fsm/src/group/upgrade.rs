@@ -39,7 +39,7 @@ impl<'a> GroupSnapshot<'a> {
         let of_nodes = self.ids().find_map(|id| self.why_not_upgraded(id));
         of_nodes.or_else(|| self.why_not_archived()).or_else(|| {
             (!self.is_writable())
-                .then(|| "the group takes no writes, or its sync set is changing: see `pgtandem explain`, and try again".to_owned())
+                .then(|| "the cluster takes no writes, or its sync set is changing: see `pgtandem explain`, and try again".to_owned())
         })
     }
 

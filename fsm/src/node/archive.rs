@@ -161,7 +161,7 @@ pub enum ArchiveGet {
     Absent(&'static str),
 }
 
-const BEYOND: &str = "it is not of the group's history";
+const BEYOND: &str = "it is not of the cluster's history";
 const STORED: &str = "it is in the archive";
 const PLACEHOLDER: &str = "it only keeps a timeline number from being used";
 
@@ -305,7 +305,7 @@ pub fn may_get(context: &ArchiveContext<'_>, file: WalFile) -> ArchiveGet {
     }
     let lineage = &context.persisted.assignment.lineage;
     let Some(epoch) = newest_confirmed(lineage, context.persisted.assignment.epoch) else {
-        return ArchiveGet::Absent("the group has no primary yet");
+        return ArchiveGet::Absent("the cluster has no primary yet");
     };
     match standing_in(lineage, epoch, timeline, end) {
         SegmentStanding::Ours | SegmentStanding::Before => ArchiveGet::Fetch,

@@ -386,7 +386,7 @@ pub const STEP_TABLE: &[StepRow] = &[
     row("follow", "log is a prefix of the upstream's history", "admission, configure, stream"),
     row(
         "follow",
-        "log on a timeline that was accepted as another node's, or that diverged and reached a number of the group's",
+        "log on a timeline that was accepted as another node's, or that diverged and reached a number of the cluster's",
         "clone",
     ),
     row("follow", "log has diverged", "stop (fast), rewind; clone if that fails"),

@@ -15,7 +15,7 @@ use shared::state::NodeState;
 use shared::upgrade::{MajorUpgrade, UpgradePackage, UpgradeProgress, UpgradeStage};
 
 /// Why a node with the data of another version is no primary.
-pub(super) const OTHER_VERSION: &str = "its data are of another major version than the group's";
+pub(super) const OTHER_VERSION: &str = "its data are of another major version than the cluster's";
 
 /// What a keeper observes for the assigned upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -24,12 +24,12 @@ pub(crate) struct RequestContext<'a> {
 pub fn unknown_node(record: &GroupRecord, name: &NodeName) -> ApiError {
     let known: Vec<_> = record.nodes.values().map(|node| node.name.to_string()).collect();
     let (formation, known) = (&record.formation, known.join(", "));
-    let message = format!("there is no node {name} in formation {formation}; it has {known}");
+    let message = format!("there is no node {name} in cluster {formation}; it has {known}");
     ApiError::new(ErrorReason::UnknownNode, message)
 }
 
 pub(crate) fn no_primary_yet() -> ApiError {
-    ApiError::about(ErrorReason::NoPrimary, "the group has no primary yet", &[])
+    ApiError::about(ErrorReason::NoPrimary, "the cluster has no primary yet", &[])
 }
 
 impl RequestContext<'_> {
@@ -45,7 +45,11 @@ impl RequestContext<'_> {
         }
         let why = blockers(&self.group).into_iter().next();
         let why = why.map_or_default(|blocker| format!(": {}", blocker.text));
-        Err(ApiError::about(ErrorReason::NoPrimary, format!("the group has no primary{why}"), &[]))
+        Err(ApiError::about(
+            ErrorReason::NoPrimary,
+            format!("the cluster has no primary{why}"),
+            &[],
+        ))
     }
 
     pub(crate) fn already(&self, reason: impl Into<String>) -> RequestReply {

@@ -157,6 +157,6 @@ fn end_of_drop(group: &GroupSnapshot<'_>) -> Option<OperationEnd> {
     if is_settled(group) || record.nodes.is_empty() || record.is_following() {
         return Some((OperationOutcome::Done, "the node was dropped".to_owned()));
     }
-    let without_primary = "the node was dropped; the group has no primary";
+    let without_primary = "the node was dropped; the cluster has no primary";
     group.is_stuck().then(|| (OperationOutcome::Done, without_primary.to_owned()))
 }

@@ -101,7 +101,9 @@ fn refusal(group: &GroupSnapshot<'_>, activity: GroupActivity) -> ApiError {
         Activity::Forming => return no_primary_yet(),
         Activity::Election | Activity::Promotion => match request.has_primary() {
             Err(stuck) => stuck.message,
-            Ok(()) => format!("the group is {}; wait until it serves", record.phase.stored_name()),
+            Ok(()) => {
+                format!("the cluster is {}; wait until it serves", record.phase.stored_name())
+            }
         },
         Activity::SyncChange => {
             "the primary is changing its sync set; wait until that ends".to_owned()
@@ -121,7 +123,7 @@ fn refusal(group: &GroupSnapshot<'_>, activity: GroupActivity) -> ApiError {
         }
         Activity::Outside => {
             let message =
-                "this group follows an outside primary; `pgtandem site promote` takes over";
+                "this cluster follows an outside primary; `pgtandem site promote` takes over";
             return ApiError::new(ErrorReason::NoPrimary, message);
         }
         Activity::WayBack => {

@@ -178,7 +178,7 @@ impl RequestContext<'_> {
         });
         let whys: Vec<_> = whys.collect();
         let message = if whys.is_empty() {
-            "no standby can take over: the group has none".to_owned()
+            "no standby can take over: the cluster has none".to_owned()
         } else {
             format!("no standby can take over: {}", whys.join("; "))
         };

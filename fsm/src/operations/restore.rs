@@ -16,7 +16,7 @@ use shared::lsn::{LogPosition, Lsn};
 pub(super) const RESTORE: OperationFamily =
     OperationFamily { withdraw, ..OperationFamily::ending(end_of_restore) };
 
-const OTHER_VERSION: &str = "is of another major version, which only a new formation can restore: see docs/guides/major-upgrade.md";
+const OTHER_VERSION: &str = "is of another major version, which only a new cluster can restore: see docs/guides/major-upgrade.md";
 
 /// The options of `restore`.
 pub(crate) struct RestoreRequest<'a> {
@@ -192,7 +192,7 @@ impl RequestContext<'_> {
         };
         if !lineage.0.iter().any(|entry| entry.timeline == timeline && entry.start.is_some()) {
             let message =
-                format!("this group never had a timeline {timeline}; see `pgtandem timelines`");
+                format!("this cluster never had a timeline {timeline}; see `pgtandem timelines`");
             return Err(ApiError::new(ErrorReason::UnknownTimeline, message));
         }
         if lineage.is_of_other_version(timeline, self.group.record.epoch) {
@@ -217,7 +217,7 @@ impl RequestContext<'_> {
             RestoreTarget::Latest
                 if timeline.is_none() && group.is_writable() && group.record.paused.is_none() =>
             {
-                let message = "the group takes writes, and a restore would only lose the newest ones; if its data are damaged, stop the applications and run `pgtandem pause` first";
+                let message = "the cluster takes writes, and a restore would only lose the newest ones; if its data are damaged, stop the applications and run `pgtandem pause` first";
                 return Err(ApiError::new(ErrorReason::IsPrimary, message));
             }
             RestoreTarget::Name(name) if let Err(error) = RestoreTarget::name(name) => {

@@ -29,9 +29,9 @@ pub(crate) struct TurnRequest {
 }
 
 const NO_SITE: &str =
-    "this group has no site yet; run `pgtandem site init NAME` at the site with the primary";
+    "this cluster has no site yet; run `pgtandem site init NAME` at the site with the primary";
 const OF_OUTSIDE: &str =
-    "this group follows an outside primary, which is no site; `pgtandem site promote` takes over";
+    "this cluster follows an outside primary, which is no site; `pgtandem site promote` takes over";
 
 impl RequestContext<'_> {
     pub(crate) fn init_site(
@@ -49,7 +49,7 @@ impl RequestContext<'_> {
             if site.name == name.as_str() && !record.is_following() {
                 return Ok(self.already(format!("site {name} is active already")));
             }
-            let message = format!("formation {} is site {} already", record.formation, site.name);
+            let message = format!("cluster {} is site {} already", record.formation, site.name);
             return Err(ApiError::new(ErrorReason::Exists, message));
         }
         let permit = self.group.permit(WantedWork::SiteChange)?;
@@ -232,7 +232,7 @@ impl RequestContext<'_> {
     /// The higher ticket makes the keepers look at the outside primary at once.
     fn take_over_from_outside(&self, turn: &TurnRequest) -> Result<RequestReply, ApiError> {
         if turn.new_archive || turn.lease_ms.is_some() {
-            let message = "--lease and --new-archive are for two sites, and this group follows an outside primary";
+            let message = "--lease and --new-archive are for two sites, and this cluster follows an outside primary";
             return Err(ApiError::new(ErrorReason::BadValue, message));
         }
         let permit = self.group.permit(WantedWork::Takeover)?;

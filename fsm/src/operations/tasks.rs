@@ -13,7 +13,7 @@ const STALLED_MS: u64 = 10_000;
 
 /// The error for a group whose keepers have reported no archive.
 pub fn no_archive() -> ApiError {
-    let message = "this group has no archive: start keepers of this release with --pgbackrest-stanza, or with archive commands";
+    let message = "this cluster has no archive: start keepers of this release with --pgbackrest-stanza, or with archive commands";
     ApiError::new(ErrorReason::NoArchive, message)
 }
 
@@ -29,7 +29,7 @@ impl RequestContext<'_> {
     pub(crate) fn accept_archive(&self) -> Result<RequestReply, ApiError> {
         let primary = self.serving_primary()?;
         self.abilities(primary)?;
-        self.order(ArchiveTask::Claim, primary, "makes this group the owner of the archive")
+        self.order(ArchiveTask::Claim, primary, "makes this cluster the owner of the archive")
     }
 
     pub(crate) fn accept_gap(&self) -> Result<RequestReply, ApiError> {

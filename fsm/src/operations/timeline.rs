@@ -41,19 +41,19 @@ impl RequestContext<'_> {
             && let Some(id) = self.group.ids().find(is_kept_on)
         {
             let message = format!(
-                "the group has a timeline {timeline} of its own, so it cannot accept that of {}; see \"If a node has newer data\" in docs/start/adopt.md",
+                "the cluster has a timeline {timeline} of its own, so it cannot accept that of {}; see \"If a node has newer data\" in docs/start/adopt.md",
                 record.name_of(id)
             );
             return Err(ApiError::about(ErrorReason::IsKnown, message, &[]));
         } else if present == Some(timeline) && record.phase == GroupPhase::Serving {
-            return Ok(self.already(format!("timeline {timeline} is the group's present one")));
+            return Ok(self.already(format!("timeline {timeline} is the cluster's present one")));
         }
         if let Some(reply) = self.is_being_accepted(timeline, loss) {
             return Ok(reply);
         }
         if let Some(epoch) = record.lineage.epoch_of(timeline) {
             let message = format!(
-                "timeline {timeline} is that of epoch {epoch} of this group: there is nothing to accept; `pgtandem timelines` shows the others"
+                "timeline {timeline} is that of epoch {epoch} of this cluster: there is nothing to accept; `pgtandem timelines` shows the others"
             );
             return Err(ApiError::about(ErrorReason::IsKnown, message, &[]));
         }

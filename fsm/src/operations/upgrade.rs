@@ -36,7 +36,7 @@ impl RequestContext<'_> {
             record.primary.zip(record.system_identifier).ok_or_else(no_primary_yet)?;
         let from = group.major_of(source);
         if from == Some(options.to) {
-            return Ok(self.already(format!("the group has PostgreSQL {} already", options.to)));
+            return Ok(self.already(format!("the cluster has PostgreSQL {} already", options.to)));
         }
         if let Some(why) = unfinished(group).or_else(|| group.upgrade_obstacle()) {
             return Err(refused(why));
@@ -44,7 +44,7 @@ impl RequestContext<'_> {
         let Some(from) = from.filter(|from| *from < options.to) else {
             let from = from.unwrap_or_default();
             let message =
-                format!("the group has PostgreSQL {from}: --to needs a later major version");
+                format!("the cluster has PostgreSQL {from}: --to needs a later major version");
             return Err(ApiError::new(ErrorReason::BadValue, message));
         };
         let kept = self.kept(keep)?;

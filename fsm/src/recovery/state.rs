@@ -170,7 +170,7 @@ impl<'a> RecoveredState<'a> {
         let primaries = self.primaries();
         (primaries.len() > 1).then(|| {
             let text = format!(
-                "{} are each reported as the primary of epoch {}: these keepers do not belong to one group",
+                "{} are each reported as the primary of epoch {}: these keepers do not belong to one cluster",
                 self.names_of(&primaries),
                 self.epoch
             );

@@ -61,7 +61,7 @@ fn last_resort(group: &GroupSnapshot<'_>, old: NodeId) -> String {
         return String::new();
     }
     let backups = if group.record.archive.is_some() {
-        "start a new formation from the backups, or "
+        "start a new cluster from the backups, or "
     } else {
         ""
     };

@@ -36,6 +36,6 @@ fn other_monitor(group: &GroupSnapshot<'_>, action: &OperatorAction) -> Option<A
 
 fn standby_cluster(group: &GroupSnapshot<'_>) -> Option<ApiError> {
     let (own, of) = (&group.record.formation, &group.record.standby_cluster()?.of);
-    let message = format!("formation {own} is a standby cluster of {of}, which has the primary");
+    let message = format!("{own} is a standby cluster of {of}, which has the primary");
     Some(ApiError::new(ErrorReason::NoPrimary, message))
 }

@@ -20,7 +20,7 @@ pub(super) fn archive_named(context: &RuleContext<'_>) -> Option<RuleChange> {
     }
     group.ids().find_map(|id| group.backup_report(id))?;
     let owner = format!("{}-{:016x}", group.record.formation, context.tie_break);
-    let note = context.note(EventKind::Backup, format!("this group archives as {owner}"));
+    let note = context.note(EventKind::Backup, format!("this cluster archives as {owner}"));
     let mut next = group.record.clone();
     next.archive = Some(Box::new(ArchiveRecord { owner, ..ArchiveRecord::default() }));
     Some(RuleChange { next, notes: vec![note] })

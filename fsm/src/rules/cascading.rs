@@ -64,7 +64,7 @@ fn upstream_has_left(context: &RuleContext<'_>) -> Option<RuleChange> {
     next.nodes.get_mut(&id)?.cascade = CascadeState::default();
     // The name was removed with the node, and "node 4" could be read as the name of another node.
     let text = format!(
-        "replicate-from of {} was reset: its standby, with id {left}, has left the formation",
+        "replicate-from of {} was reset: its standby, with id {left}, has left the cluster",
         node.name
     );
     let note =

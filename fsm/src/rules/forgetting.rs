@@ -57,7 +57,7 @@ fn surplus(group: &GroupSnapshot<'_>, id: NodeId) -> Option<String> {
     };
     let is_surplus = group.is_dead(id) && group.ids().filter(stays).count() >= count;
     is_surplus
-        .then(|| format!("it is dead, and the group has its node-count of {count} without it"))
+        .then(|| format!("it is dead, and the cluster has its node-count of {count} without it"))
 }
 
 /// A member of the sync set stays: its return is the fastest way for writes to continue.

@@ -21,7 +21,7 @@ pub(super) fn dropped(context: &RuleContext<'_>) -> Option<RuleChange> {
         (has_stopped && node.dropping && record.primary != Some(*id)).then_some(*id)
     })?;
     let next = without_node(record, id);
-    let reason = format!("{} has left the formation", record.name_of(id));
+    let reason = format!("{} has left the cluster", record.name_of(id));
     Some(RuleChange { next, notes: vec![context.note(EventKind::Node, reason).about(id)] })
 }
 

@@ -38,7 +38,7 @@ pub(super) fn reports_here(context: &RuleContext<'_>) -> Option<RuleChange> {
     next.raise_ticket_above(accepted.map_or(record.ticket, |accepted| accepted.order.ticket));
     let what = if group.node(id).is_some() { "reports to this monitor" } else { "was dropped" };
     let rest = if next.other_monitors.is_empty() {
-        "this monitor decides for the group again".to_owned()
+        "this monitor decides for the cluster again".to_owned()
     } else {
         next.how_to_continue()
     };

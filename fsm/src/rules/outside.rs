@@ -23,7 +23,7 @@ pub(super) fn followed(context: &RuleContext<'_>) -> Option<RuleChange> {
     let mut next = record.clone();
     next.ticket = next.ticket.next();
     next.phase = GroupPhase::Following(StandbyCluster::outside(outside.of.clone()));
-    let reason = format!("the group follows the outside primary at {}", outside.of);
+    let reason = format!("the cluster follows the outside primary at {}", outside.of);
     Some(RuleChange { next, notes: vec![context.note(EventKind::Site, reason).about(id)] })
 }
 

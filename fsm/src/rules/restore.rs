@@ -37,7 +37,7 @@ pub(super) fn prepared(context: &RuleContext<'_>) -> Option<RuleChange> {
     }
     let permit = group.permit(WantedWork::Restore).ok()?;
     if history.timeline != onto || record.lineage.strays(history).is_none() {
-        let reason = "the restored data are not of this group's history; nothing was changed";
+        let reason = "the restored data are not of this cluster's history; nothing was changed";
         let mut next = record.clone();
         next.end_task(task, OperationOutcome::Failed, reason, group.now);
         return Some(RuleChange { next, notes: vec![context.note(EventKind::Backup, reason)] });
@@ -52,7 +52,7 @@ pub(super) fn prepared(context: &RuleContext<'_>) -> Option<RuleChange> {
         String::new()
     };
     let reason = format!(
-        "{text}; the group is set back to {} on timeline {}, and gives up all later commits up to now on timeline {left}{size}",
+        "{text}; the cluster is set back to {} on timeline {}, and gives up all later commits up to now on timeline {left}{size}",
         fork.end, fork.timeline,
     );
     let mut note = context.phase_note(&next, reason).about(task.node).evidence(json!({

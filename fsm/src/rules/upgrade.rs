@@ -51,7 +51,7 @@ pub(super) fn given_up(context: &RuleContext<'_>) -> Option<RuleChange> {
             let why = why_failed(context, upgrade)?;
             (
                 OperationOutcome::Failed,
-                format!("{why}. The group continues with PostgreSQL {}", upgrade.from),
+                format!("{why}. The cluster continues with PostgreSQL {}", upgrade.from),
             )
         }
         UpgradeStage::RollingBack if context.group.has_no_way_back(upgrade) => {
@@ -59,7 +59,7 @@ pub(super) fn given_up(context: &RuleContext<'_>) -> Option<RuleChange> {
             (
                 OperationOutcome::Failed,
                 format!(
-                    "no node has all data of PostgreSQL {from} any more. The group continues with {to}"
+                    "no node has all data of PostgreSQL {from} any more. The cluster continues with {to}"
                 ),
             )
         }
@@ -237,7 +237,7 @@ pub(super) fn decided(context: &RuleContext<'_>) -> Option<RuleChange> {
     let is_ready = |id: &NodeId| upgrade.kept != Some(*id) && group.is_ready_for(upgrade, *id);
     let ready = record.names_of(&group.ids().filter(is_ready).collect());
     let reason = format!(
-        "the group changes to PostgreSQL {}: the new data are complete on {ready}",
+        "the cluster changes to PostgreSQL {}: the new data are complete on {ready}",
         upgrade.options.to
     );
     let mut note = context

@@ -115,6 +115,6 @@ fn why_without_place(group: &GroupSnapshot<'_>, id: NodeId, node: &NodeRecord) -
         return why.describe(&node.name);
     }
     set_back(group, id).unwrap_or_else(|| {
-        "it has not reported where on the group's history its log ends".to_owned()
+        "it has not reported where on the cluster's history its log ends".to_owned()
     })
 }

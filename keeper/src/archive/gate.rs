@@ -317,7 +317,7 @@ impl ArchiveGate {
                     )
                 }
                 ArchivePush::Store if !self.condition.borrow().owner.admits(&facts.persisted) => {
-                    (no("the archive is not known to belong to this group"), false)
+                    (no("the archive is not known to belong to this cluster"), false)
                 }
                 ArchivePush::Store => (self.to_push(question, file, &facts), true),
                 ArchivePush::Forget(why) => (ArchiveReply::Done { why: why.to_owned() }, true),
@@ -335,7 +335,7 @@ impl ArchiveGate {
                     (no("this server has it already"), true)
                 }
                 ArchiveGet::Fetch if self.awaits_beat(&facts) && !is_segment(&question.file) => {
-                    (no("the beat of the other site is not read yet"), false)
+                    (no("the heartbeat of the other site is not read yet"), false)
                 }
                 ArchiveGet::Fetch if !self.is_declared(file, &facts) => {
                     (no("the other site has not declared this timeline"), true)

@@ -23,7 +23,7 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 enum TaskError {
     #[error("this keeper has no program that restores")]
     NoProgram,
-    #[error("the group has no data yet")]
+    #[error("the cluster has no data yet")]
     NoData,
     #[error("the monitor has not answered")]
     NoAssignment,
@@ -130,7 +130,7 @@ impl RunningTask<'_> {
                 stanza::prepare(gate).await?;
                 probe::claim(gate, &assigned.owner).await?;
                 survey::survey(gate).await?;
-                self.done(format!("the archive belongs to this group ({})", assigned.owner));
+                self.done(format!("the archive belongs to this cluster ({})", assigned.owner));
             }
             ArchiveTask::Verify => self.verify().await?,
             ArchiveTask::Restore { .. } => {

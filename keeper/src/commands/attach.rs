@@ -70,7 +70,7 @@ pub(crate) fn detach(
     let state = state::load(&local.state_dir)
         .map_err(|error| KeeperFailure::StateDirectory.error(error.to_string()))?;
     let Some(identity) = state.identity.clone() else {
-        return Err(KeeperFailure::NotANode.error("this node has never joined a formation"));
+        return Err(KeeperFailure::NotANode.error("this node has never joined a cluster"));
     };
     if fenced && !state.persisted.as_ref().is_some_and(PersistedState::is_primary) {
         let message = "this node is not the primary, and `detach` promotes no standby: use --fenced on the primary, or start a monitor";

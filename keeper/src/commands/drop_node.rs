@@ -40,7 +40,7 @@ pub(crate) fn leave(
         .map_err(|error| KeeperFailure::Pgdata.error(error.to_string()))?;
     let state = load(&local.state_dir).map_err(|error| broken(&error))?;
     let Some(identity) = state.identity.clone() else {
-        return Err(KeeperFailure::NotANode.error("this node has never joined a formation"));
+        return Err(KeeperFailure::NotANode.error("this node has never joined a cluster"));
     };
     match StateDirectory::open(&local.state_dir, owner) {
         Ok(store) => block_on(leave_here(local, &store, &identity, destroy))??,
@@ -51,7 +51,7 @@ pub(crate) fn leave(
     }
     let and = if destroy { ", and its data was destroyed" } else { "" };
     let shown = json!({ "dropped": identity.node_id, "destroyed": destroy });
-    say(&if as_json { shown.to_string() } else { format!("the node has left its formation{and}") });
+    say(&if as_json { shown.to_string() } else { format!("the node has left its cluster{and}") });
     Ok(ExitCode::SUCCESS)
 }
 
@@ -181,13 +181,13 @@ fn may_destroy(
     }
     if status.primary.as_ref() == Some(&own.name) {
         let message = format!(
-            "nothing was destroyed: {} is the primary of its group; start its keeper and run `pgtandem switchover` first",
+            "nothing was destroyed: {} is the primary of its cluster; start its keeper and run `pgtandem switchover` first",
             own.name
         );
         return Err(KeeperFailure::IsPrimary.error(message));
     }
     if status.phase != PhaseKind::Serving || !status.writable {
-        let message = "nothing was destroyed: the group accepts no writes, and may need the data of this node";
+        let message = "nothing was destroyed: the cluster accepts no writes, and may need the data of this node";
         return Err(KeeperFailure::MayBeNeeded.error(message));
     }
     Ok(())

@@ -266,7 +266,8 @@ pub async fn begin_rewind(
 
 fn upstream_source(local: &LocalMember, from: NodeId) -> Result<CopySource, StepError> {
     let member = local.assignment()?.member(from).cloned();
-    let member = member.ok_or_else(|| StepError::NotSo(format!("node {from} is not a member")))?;
+    let member =
+        member.ok_or_else(|| StepError::NotSo(format!("node {from} is not in the cluster")))?;
     disk(|| local.write_passfile())?;
     Ok(local.source(&member))
 }

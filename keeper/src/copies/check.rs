@@ -100,7 +100,7 @@ impl ExpectedLog {
     /// Why a checkpoint does not belong to this log.
     fn why_not(&self, found: &FoundCopy) -> Option<String> {
         let Some(epoch) = self.lineage.epoch_of(found.timeline) else {
-            return Some(format!("timeline {} is not one of this group's", found.timeline));
+            return Some(format!("timeline {} is not one of this cluster's", found.timeline));
         };
         let position = LogPosition { epoch, lsn: found.checkpoint };
         (!self.lineage.is_prefix(position, self.epoch)).then(|| {

@@ -67,7 +67,7 @@ pub(super) fn source(local: &LocalMember) -> Result<Option<String>, StepError> {
         _ if !local.follows_outside() => Ok(None),
         Some(outside) => Ok(Some(outside.conninfo(COPY_APPLICATION_NAME))),
         None => Err(StepError::NotSo(
-            "this formation follows an outside primary: give this keeper the same --follow as the others".to_owned(),
+            "this cluster follows an outside primary: give this keeper the same --follow as the others".to_owned(),
         )),
     }
 }

@@ -22,11 +22,11 @@ pub enum ArchiveError {
     #[error("the archive no longer has backup {0}")]
     Expired(String),
     #[error(
-        "the archive belongs to another group ({0}), so nothing is stored there: restart the keepers with another stanza or directory, or without an archive; if that group is gone for good, run `pgtandem accept archive`"
+        "the archive belongs to another cluster ({0}), so nothing is stored there: restart the keepers with another stanza or directory, or without an archive; if that cluster is gone for good, run `pgtandem accept archive`"
     )]
     OtherOwner(String),
     #[error(
-        "repo{0} had backups of this group, but has no stanza on this host, so nothing is stored there: mount it, or correct its path; if it is a new, empty one, run `pgtandem accept archive`"
+        "repo{0} had backups of this cluster, but has no stanza on this host, so nothing is stored there: mount it, or correct its path; if it is a new, empty one, run `pgtandem accept archive`"
     )]
     LostRepository(u32),
     #[error("repo{0} has no stanza yet, so no WAL is archived: `pgtandem backup now` creates it")]
@@ -34,11 +34,11 @@ pub enum ArchiveError {
     #[error("site {site} has written to this archive within the last {minutes} minutes")]
     InUse { site: String, minutes: i64 },
     #[error(
-        "site {0} is active in this archive, so this site archives nothing until its beats have ended: stop one of the two, or give this one another archive"
+        "site {0} is active in this archive, so this site archives nothing until its heartbeats have ended: stop one of the two, or give this one another archive"
     )]
     OtherSiteActive(String),
     #[error(
-        "the archive has neither {0} nor a beat, so it is not the one that the sites share; if it is their new one, run `pgtandem site promote --new-archive --fenced` at the active site"
+        "the archive has neither {0} nor a heartbeat, so it is not the one that the sites share; if it is their new one, run `pgtandem site promote --new-archive --fenced` at the active site"
     )]
     NotShared(String),
     #[error(

@@ -35,7 +35,7 @@ pub async fn initialise(
     continuity: &mut ContinuityWatch,
 ) -> Result<(), StepError> {
     if local.config().follow.is_some() {
-        let why = "--follow needs a formation that has never had data: create a new one, or remove the option to begin with an empty cluster";
+        let why = "--follow needs a cluster that has never had data: create a new one, or remove the option to begin without data";
         return Err(StepError::NotSo(why.to_owned()));
     }
     let auth = |default: &str| local.config().auth.clone().unwrap_or_else(|| default.to_owned());

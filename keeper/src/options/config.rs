@@ -88,7 +88,7 @@ pub struct KeeperConfig {
 /// Contents of the managed block of `pg_hba.conf`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum HbaOptions {
-    /// A line for each member.
+    /// A line for each node.
     #[default]
     Manage,
     /// Lines for the networks that the host is in.
@@ -100,7 +100,7 @@ pub enum HbaOptions {
 /// Who configures the encryption of connections to PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum PostgresTls {
-    /// pgtandem, with certificates of the monitor's authority.
+    /// pgtandem, with certificates of the monitor's CA.
     Manage,
     /// The operator, in `postgresql.conf`.
     Own,

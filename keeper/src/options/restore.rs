@@ -20,7 +20,7 @@ pub struct GroupOrigin {
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct RestoreOptions {
-    /// The first node of a new formation restores a backup of this pgBackRest stanza, which it only reads. Other nodes
+    /// The first node of a new cluster restores a backup of this pgBackRest stanza, which it only reads. Other nodes
     /// ignore the --restore options.
     #[arg(long, env = "PGTANDEM_RESTORE_STANZA", value_name = "NAME")]
     restore_stanza: Option<String>,
@@ -98,7 +98,7 @@ impl RestoreOptions {
         if (&options.stanza, &options.config, &options.get) == (&own.stanza, &own.config, &own.get)
         {
             return Err(bad(
-                "a new group must not write to the archive that it is restored from: give it another --pgbackrest-stanza, or other archive commands",
+                "a new cluster must not write to the archive that it is restored from: give it another --pgbackrest-stanza, or other archive commands",
             ));
         }
         let renamed = |error: ApiError| {

@@ -50,7 +50,7 @@ async fn archiving_fault(
     for setting in ["archive_command", "archive_library", "archive_mode"] {
         if given.contains_key(setting) {
             return Ok(Some(format!(
-                "{setting} of the formation is ignored here, since the keeper archives; remove it with `pgtandem config unset {setting}`"
+                "{setting} of the cluster is ignored here, since the keeper archives; remove it with `pgtandem config unset {setting}`"
             )));
         }
         let Some(found) = session.setting(setting).await? else { continue };

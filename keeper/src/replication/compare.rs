@@ -61,7 +61,7 @@ impl ComparisonProgress {
             let is_ancestor =
                 other.ancestors.iter().any(|it| it.timeline == own.timeline && end <= it.end);
             let how = if is_ancestor { LogDifference::Unknown } else { LogDifference::Longer };
-            return differs(local, how, "its timeline is not the group's");
+            return differs(local, how, "its timeline is not the cluster's");
         };
         let to = lineage.shared_part(position).lsn;
         let redo = disk(|| ControlFile::read(&server.instance().data_dir));

@@ -98,5 +98,5 @@ pub async fn connect(local: &LocalMember, upstream: NodeId) -> Result<PostgresSe
 
 fn member(local: &LocalMember, id: NodeId) -> Result<&GroupMember, StepError> {
     let member = local.assignment()?.member(id);
-    member.ok_or_else(|| StepError::NotSo(format!("node {id} is not a member")))
+    member.ok_or_else(|| StepError::NotSo(format!("node {id} is not in the cluster")))
 }

@@ -114,7 +114,7 @@ impl RestoreJob<'_> {
         {
             let lsn = before.rsplit(' ').next().unwrap_or_default();
             return Err(RestoreError::Other(format!(
-                "the replay of a new tablespace at {lsn} would write into that of this node. `pgtandem restore --to-lsn {lsn}` stops before it; for later states take a new backup, or restore as a new group on other hosts"
+                "the replay of a new tablespace at {lsn} would write into that of this node. `pgtandem restore --to-lsn {lsn}` stops before it; for later states take a new backup, or restore as a new cluster on other hosts"
             )));
         }
         Err(server.failure().await)

@@ -178,7 +178,7 @@ impl AdoptionFindings {
         self.change(format!("keep commits synchronous with {required} of {names}"));
         if required > 1 {
             self.change(format!(
-                "later follow the formation's number-sync-standbys: start the monitor with {required}"
+                "later follow the cluster's number-sync-standbys: start the monitor with {required}"
             ));
         }
     }

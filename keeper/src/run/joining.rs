@@ -143,7 +143,7 @@ pub async fn join(
             Err(identity::joins_again())
         }
         Err(ClientError::Dropped) => {
-            Err(dropped(&format!("formation {}", request.formation), store.dir()))
+            Err(dropped(&format!("cluster {}", request.formation), store.dir()))
         }
         // Its disk may be mounted later, and systemd starts no keeper again that has ended with the code of a rejection.
         Err(error)

@@ -212,7 +212,7 @@ async fn run_agent(
             return Err(KeeperFailure::StateDirectory.error(message));
         }
         AgentEnd::Dropped => {
-            tracing::info!("the node was dropped from its formation; stopping PostgreSQL");
+            tracing::info!("the node was dropped from its cluster; stopping PostgreSQL");
         }
         AgentEnd::Requested if at_once => {}
         AgentEnd::Requested => flush.await,

@@ -47,7 +47,7 @@ impl AccessControl {
             return Ok(());
         }
         let message = format!(
-            "this formation requires a join token, and the earlier ones were lost with its monitor: create one with 'pgtandem token create --formation {formation}'"
+            "this cluster requires a join token, and the earlier ones were lost with its monitor: create one with 'pgtandem token create --formation {formation}'"
         );
         Err(ApiError::new(ErrorReason::BadToken, message))
     }

@@ -161,7 +161,7 @@ fn read_secrets(path: &Path) -> Result<Box<MonitorSecrets>, MonitorConfigError> 
     let content = program::input::read(path).map_err(|error| unusable(&error))?;
     if path.metadata().is_ok_and(|meta| meta.is_file() && meta.mode() & 0o004 != 0) {
         tracing::warn!(
-            "all users may read {}, which has the authority's key: use chmod 600",
+            "all users may read {}, which has the CA's key: use chmod 600",
             path.display()
         );
     }

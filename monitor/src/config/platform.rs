@@ -15,13 +15,13 @@ pub struct PlatformOptions {
     /// The machine that this container runs on. `pgtandem check` warns of two monitors on one
     #[arg(long, env = "PGTANDEM_MACHINE", value_name = "NAME")]
     machine: Option<String>,
-    /// In a pod of Kubernetes: the leader points the `EndpointSlice` of this name to the first formation's primary
+    /// In a pod of Kubernetes: the leader points the `EndpointSlice` of this name to the first cluster's primary
     #[arg(long, env = "PGTANDEM_WRITE_SERVICE", value_name = "NAME")]
     write_service: Option<String>,
     /// The same for its standbys
     #[arg(long, env = "PGTANDEM_READ_SERVICE", value_name = "NAME")]
     read_service: Option<String>,
-    /// The first formation is a standby cluster with this site's name, as after `pgtandem site follow`
+    /// Begins as a standby cluster with this site's name, as after `pgtandem site follow`
     #[arg(long, env = "PGTANDEM_STANDBY_SITE", value_name = "NAME")]
     standby_site: Option<FormationId>,
     /// The key of the site that it follows, from `pgtandem-keeper site-key`

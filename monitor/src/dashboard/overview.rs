@@ -11,8 +11,7 @@ use shared::size::format_bytes;
 
 /// The others are found by their names.
 const SHOWN: usize = 100;
-const COLUMNS: [&str; 6] =
-    ["Formation", "State", "Primary", "Nodes reporting", "Lag", "Last backup"];
+const COLUMNS: [&str; 6] = ["Cluster", "State", "Primary", "Nodes reporting", "Lag", "Last backup"];
 
 /// What the list shows of a formation.
 pub(crate) struct FormationLine {
@@ -67,7 +66,7 @@ pub(crate) fn overview(mut lines: Vec<FormationLine>, find: &str, list: &Monitor
     let found: Vec<_> =
         lines.iter().filter(|it| it.name.as_str().to_lowercase().contains(&part)).collect();
     html! {
-        h1 { "Formations" }
+        h1 { "Clusters" }
         dl.facts {
             (fact("Healthy", count(GroupCondition::Healthy)))
             (fact("Degraded", count(GroupCondition::Degraded) + count(GroupCondition::Unheard)))
@@ -83,7 +82,7 @@ pub(crate) fn overview(mut lines: Vec<FormationLine>, find: &str, list: &Monitor
             thead { tr { @for name in COLUMNS { th { (name) } } } }
             tbody { @for line in found.iter().take(SHOWN) { (line.render()) } }
         }
-        @if found.is_empty() { p { "No formation has such a name." } }
+        @if found.is_empty() { p { "No cluster has such a name." } }
         @if found.len() > SHOWN { p { (found.len() - SHOWN) " more: find them by name." } }
     }
 }

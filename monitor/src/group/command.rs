@@ -114,7 +114,7 @@ pub enum ReportRefused {
     #[error("the secret is not this node's")]
     Secret,
     /// The node has been dropped.
-    #[error("this node is no longer part of the formation")]
+    #[error("this node is no longer part of the cluster")]
     Dropped,
     /// This monitor has no record of the node; it may join again.
     #[error("this monitor does not know this node")]

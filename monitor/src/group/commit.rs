@@ -263,7 +263,7 @@ impl GroupTask {
             }
             WorkDone::Loaded(Ok(Some(record))) => self.handle_loaded(record, now),
             WorkDone::Loaded(Ok(None)) => {
-                tracing::info!(formation.id = %self.record.formation, "the formation no longer exists");
+                tracing::info!(formation.id = %self.record.formation, "the cluster no longer exists");
                 self.gone = true;
             }
             WorkDone::Loaded(Err(error)) => {

@@ -240,7 +240,7 @@ impl GroupHandle {
             .commands
             .send(command)
             .await
-            .map_err(|_| unavailable("the monitor is stopping, or the formation has been dropped"))
+            .map_err(|_| unavailable("the monitor is stopping, or the cluster has been dropped"))
     }
 }
 

@@ -95,7 +95,7 @@ fn within(requester: Requester, formation: Option<&str>) -> Result<Requester, Ap
         return Ok(requester);
     }
     let message = format!(
-        "the secret of {node} is only for its formation {own}: use a token, with 'pgtandem login URL' or PGTANDEM_TOKEN"
+        "the secret of {node} is only for its cluster {own}: use a token, with 'pgtandem login URL' or PGTANDEM_TOKEN"
     );
     Err(ApiError::new(ErrorReason::Forbidden, message))
 }
@@ -123,7 +123,7 @@ async fn keeper(service: &MonitorService, identity: NodeIdentity) -> Result<Requ
         secret::equal(&identity.secret, &node.secret).then(|| node.name.clone())
     });
     let Some(node) = own.await? else {
-        let message = "this is not the secret of a node of the formation";
+        let message = "this is not the secret of a node of the cluster";
         return Err(ApiError::new(ErrorReason::BadSecret, message));
     };
     let via = Some(format!("the keeper of {node}"));

@@ -62,7 +62,7 @@ pub(crate) fn of_monitor(service: &MonitorService) -> GaugeText {
         end,
     );
     let end = service.certificate().authority_ends_at().map(|end| end.timestamp());
-    text.add_known("authority_end_timestamp_seconds", "When the certificate authority ends.", end);
+    text.add_known("authority_end_timestamp_seconds", "When the CA ends.", end);
     let (list, is_leader) = (service.monitor_list(), service.leadership().period().is_some());
     text.add("monitor_leader", "Whether this monitor is the leader.", u8::from(is_leader));
     text.add("monitor_term", "Rises with each election of a leading monitor.", list.term);

@@ -29,7 +29,7 @@ impl GroupGauges {
         of_group(&mut self.groups, group, &status);
         let found = verdict.complete(group.record, fsm::explain::readiness(group, None));
         let is_ready = u8::from(found.failed.is_empty());
-        self.groups.add("ready_for_failover", "Whether no check of the group fails.", is_ready);
+        self.groups.add("ready_for_failover", "Whether no check of the cluster fails.", is_ready);
         of_archive(&mut self.groups, &status);
         for node in &status.nodes {
             self.nodes.set_labels(&[formation, number, ("node", node.name.as_str())]);
@@ -53,7 +53,7 @@ fn of_group(text: &mut GaugeText, group: &GroupSnapshot<'_>, status: &GroupStatu
     text.add("ticket", "The current ticket.", status.ticket);
     text.add("revision", "The record's revision.", status.revision);
     text.add("nodes", "The number of nodes.", status.nodes.len());
-    text.add("writable", "Whether the group accepts writes.", u8::from(status.writable));
+    text.add("writable", "Whether the cluster accepts writes.", u8::from(status.writable));
     text.add("paused", "Whether automation is paused.", u8::from(status.paused));
     text.add(
         "withheld_failovers",
@@ -63,10 +63,10 @@ fn of_group(text: &mut GaugeText, group: &GroupSnapshot<'_>, status: &GroupStatu
     let rejected = group.record.lineage.0.iter().filter(|entry| entry.is_rejected).count();
     text.add("rejected_promotions", "Promotions that have left out WAL.", rejected);
     let follows = u8::from(status.standby_cluster.is_some());
-    text.add("standby_cluster", "Whether the group follows another cluster.", follows);
+    text.add("standby_cluster", "Whether the cluster follows another one.", follows);
     text.add_with(
         "phase",
-        "1 for the current phase of the group.",
+        "1 for the current phase of the cluster.",
         &[("phase", status.phase.as_str())],
         1,
     );
@@ -94,7 +94,7 @@ fn of_archive(text: &mut GaugeText, status: &GroupStatus) {
         // By the clock, so that it also grows while the archive cannot be read.
         let both = status.taken_at.zip(site.other.as_ref());
         let age = both.map(|(now, other)| (now - other.beat.at).num_seconds().max(0));
-        text.add_known("site_silent_seconds", "The age of the other site's last beat.", age);
+        text.add_known("site_silent_seconds", "The age of the other site's last heartbeat.", age);
     }
     let Some(backups) = &status.backups else { return };
     let verified = backups.verification.as_ref();

@@ -100,7 +100,7 @@ impl PeerClient {
         if given.any(|given| known.iter().any(|known| secret::equal(given, known))) {
             return Ok(());
         }
-        let message = "only a monitor with the same certificate authority may send this request";
+        let message = "only a monitor with the same CA may send this request";
         Err(ApiError::new(ErrorReason::BadSecret, message))
     }
 

@@ -125,7 +125,7 @@ async fn register(
                 };
             if error.is(ErrorReason::BadToken) && is_from_secrets {
                 obstacles.push(format!(
-                    "the monitor at {url} has other --secrets: give all the same file; if the authority or the token was replaced, give this one --join-token"
+                    "the monitor at {url} has other --secrets: give all the same file; if the CA or the token was replaced, give this one --join-token"
                 ));
             } else if error.code != ErrorReason::Unavailable.code() {
                 return Err(MonitorRunError::Join { url: url.clone(), error });

@@ -111,7 +111,7 @@ pub(super) async fn check_lost(
     Err(MonitorRunError::DataDir {
         dir: config.data_dir.clone(),
         why: format!(
-            "--adopt is for a monitor without any data, and this one has formation {}: start it without --adopt; an old copy is detected automatically",
+            "--adopt is for a monitor without any data, and this one has cluster {}: start it without --adopt; an old copy is detected automatically",
             formations.join(", ")
         ),
     })

@@ -69,7 +69,7 @@ impl MonitorService {
                 self.certificate.open(store).await
             };
             replaced.await.map_err(|error: StoreError| store_failed(&error))?;
-            tracing::info!("the authority is being replaced: all nodes get new certificates");
+            tracing::info!("the CA is being replaced: all nodes get new certificates");
         }
         self.with_former_authority().await
     }
@@ -88,7 +88,7 @@ impl MonitorService {
                 self.certificate.open(store).await
             };
             removed.await.map_err(|error: StoreError| store_failed(&error))?;
-            tracing::info!("the former authority is trusted no longer");
+            tracing::info!("the former CA is trusted no longer");
         }
         Ok(Vec::new())
     }

@@ -32,7 +32,7 @@ impl MonitorService {
         if !self.adopts.load(Ordering::Relaxed) {
             let name = &request.name;
             let message = format!(
-                "this monitor has no formation {formation}, and {name} belongs to it; if the monitor's directory was lost, start the monitor on an empty one with `pgtandem-monitor run --adopt`"
+                "this monitor has no cluster {formation}, and {name} belongs to it; if the monitor's directory was lost, start the monitor on an empty one with `pgtandem-monitor run --adopt`"
             );
             return Err(ApiError::about(ErrorReason::LostFormation, message, &[name]));
         }
@@ -43,7 +43,7 @@ impl MonitorService {
         if created.map_err(|error| store_failed(&error))? {
             tracing::warn!(
                 formation.id = %formation,
-                "formation {formation} is unknown, and {} belongs to it: created in quarantine until its keepers have reported",
+                "cluster {formation} is unknown, and {} belongs to it: created in quarantine until its keepers have reported",
                 request.name
             );
             self.take_group(store, StoredGroup { record, passwords }).await;
@@ -78,12 +78,12 @@ impl MonitorService {
             if !replaced.map_err(|error| store_failed(&error))? {
                 return Err(ApiError::new(
                     ErrorReason::ChangedMeanwhile,
-                    "the formation has changed: try again",
+                    "the cluster has changed: try again",
                 ));
             }
             tracing::warn!(
                 formation.id = %formation,
-                "formation {formation} is new here, and {} belongs to it: in quarantine until its keepers have reported",
+                "cluster {formation} is new here, and {} belongs to it: in quarantine until its keepers have reported",
                 request.name
             );
             self.take_group(store, lost).await;
@@ -111,7 +111,7 @@ impl MonitorService {
         let passwords = new_passwords();
         let created = store.create_formation(&mut record, &passwords).await;
         if created.map_err(|error| store_failed(&error))? {
-            tracing::info!(formation.id = %wanted.name, "formation {} was created", wanted.name);
+            tracing::info!(formation.id = %wanted.name, "cluster {} was created", wanted.name);
             self.take_group(store, StoredGroup { record, passwords }).await;
         }
         let group = self.group(&wanted.name)?;
@@ -120,7 +120,7 @@ impl MonitorService {
         if settings == wanted.settings {
             Ok(summary)
         } else {
-            let message = format!("formation {} exists, with other settings", wanted.name);
+            let message = format!("cluster {} exists, with other settings", wanted.name);
             Err(ApiError::new(ErrorReason::Exists, message))
         }
     }
@@ -157,7 +157,7 @@ impl MonitorService {
         }
         let summary = summary(&next);
         self.take_group(store, StoredGroup { record: next, passwords: key.passwords }).await;
-        tracing::info!(formation.id = %formation, "formation {formation} is a standby cluster");
+        tracing::info!(formation.id = %formation, "{formation} is a standby cluster");
         Ok(summary)
     }
 
@@ -169,7 +169,7 @@ impl MonitorService {
             return Err(has_nodes(formation, &group).await?);
         }
         self.end_group(formation).await;
-        tracing::info!(formation.id = %formation, "formation {formation} was dropped");
+        tracing::info!(formation.id = %formation, "cluster {formation} was dropped");
         Ok(())
     }
 }
@@ -186,7 +186,7 @@ async fn has_nodes(formation: &FormationId, group: &GroupHandle) -> Result<ApiEr
     let names =
         group.inspect(|group| group.record.nodes.values().map(|n| n.name.clone()).collect());
     let nodes: Vec<NodeName> = names.await?;
-    let message = format!("formation {formation} still has nodes: drop them first");
+    let message = format!("cluster {formation} still has nodes: drop them first");
     Ok(ApiError::about(ErrorReason::HasNodes, message, &nodes.iter().collect::<Vec<_>>()))
 }
 
@@ -218,7 +218,7 @@ pub async fn create_first(
         if store.create_formation(&mut record, &passwords).await? {
             tracing::info!(
                 formation.id = %FIRST_FORMATION,
-                "formation {FIRST_FORMATION} was created as the first one"
+                "cluster {FIRST_FORMATION} was created as the first one"
             );
             return Ok(true);
         }

@@ -36,7 +36,7 @@ pub struct StoredToken {
 
 impl From<TlsError> for StoreError {
     fn from(error: TlsError) -> Self {
-        damaged("the monitor's certificate authority", &error)
+        damaged("the monitor's CA", &error)
     }
 }
 

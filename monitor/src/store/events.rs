@@ -170,7 +170,7 @@ impl RecordStore {
 }
 
 fn event(row: EventRow) -> Result<GroupEvent, StoreError> {
-    let what = format!("event {} of formation {}", row.id, row.formation);
+    let what = format!("event {} of cluster {}", row.id, row.formation);
     let timeline = row.timeline.map(u32::try_from).transpose();
     Ok(GroupEvent {
         id: unsigned(row.id)?,

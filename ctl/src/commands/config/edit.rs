@@ -58,14 +58,14 @@ fn values(
     let Some(name) = node else { return Ok(config.values.clone()) };
     let found = config.nodes.iter().find(|node| node.name == *name);
     found.map(|node| node.values.clone()).ok_or_else(|| {
-        let message = format!("formation {} has no node {name}", context.formation);
+        let message = format!("cluster {} has no node {name}", context.formation);
         CommandFailure::new(CommandExit::BadArguments, "unknown_node", message)
     })
 }
 
 fn render(config: &PostgresConfig, node: Option<&NodeName>, values: &SettingValues) -> String {
     let whose = node.map_or_else(
-        || format!("all nodes of formation {}", config.formation),
+        || format!("all nodes of cluster {}", config.formation),
         |node| format!("{node}, in place of those for all nodes"),
     );
     let mut text = format!(

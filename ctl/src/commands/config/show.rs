@@ -18,7 +18,7 @@ pub(super) async fn show(
     if let Some(name) = node {
         config.nodes.retain(|node| node.name == *name);
         if config.nodes.is_empty() {
-            let message = format!("formation {} has no node {name}", context.formation);
+            let message = format!("cluster {} has no node {name}", context.formation);
             return Err(CommandFailure::new(CommandExit::BadArguments, "unknown_node", message));
         }
     }

@@ -110,7 +110,7 @@ impl HaproxyPlan {
             status.nodes.iter().filter(|node| node.goal_state != NodeState::Dropped).collect();
         nodes.sort_by_key(|node| node.id);
         if nodes.is_empty() {
-            let message = format!("formation {} has no nodes to connect to", status.formation);
+            let message = format!("cluster {} has no nodes to connect to", status.formation);
             return Err(CommandFailure::new(CommandExit::Refused, "no_nodes", message));
         }
         let servers = nodes.into_iter().map(HaproxyServer::new).collect::<Result<_, _>>()?;

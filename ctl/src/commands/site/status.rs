@@ -32,7 +32,7 @@ pub(super) async fn show(context: &CommandContext) -> Result<CommandExit, Comman
     let status = context.client()?.status(&context.formation, None, 0).await?;
     let Some(site) = &status.site else {
         let reason = ErrorReason::NoSite.as_str();
-        let message = "this group has no site: see `pgtandem site --help`";
+        let message = "this cluster has no site: see `pgtandem site --help`";
         return Err(CommandFailure::new(CommandExit::Refused, reason, message.to_owned()));
     };
     let mut rows = vec![own(&status, site), other(&status, site, site.number.other())];

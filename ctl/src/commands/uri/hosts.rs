@@ -24,7 +24,7 @@ fn nodes(status: &GroupStatus, server: UriServer) -> Result<Vec<&NodeStatus>, Co
     let mut nodes: Vec<&NodeStatus> =
         status.nodes.iter().filter(|node| node.goal_state != NodeState::Dropped).collect();
     if nodes.is_empty() {
-        let message = format!("formation {} has no nodes to connect to", status.formation);
+        let message = format!("cluster {} has no nodes to connect to", status.formation);
         return Err(CommandFailure::new(CommandExit::Refused, "no_nodes", message));
     }
     let is_dead = |node: &NodeStatus| node.health == HealthLevel::Bad;

@@ -35,7 +35,7 @@ pub(super) enum SslMode {
     Prefer,
     /// TLS, without checking the server's certificate
     Require,
-    /// TLS, with a certificate of a trusted authority
+    /// TLS, with a certificate of a trusted CA
     VerifyCa,
     /// Same as verify-ca, and the certificate must match the host name
     VerifyFull,

@@ -56,7 +56,7 @@ fn cut(mut lines: Vec<Line<'static>>, most: usize) -> Vec<Line<'static>> {
 fn footer(screen: &WatchScreen, cells: usize) -> Line<'static> {
     let held = if screen.picture_is_held() { "p continue" } else { "p pause" };
     let sort = format!("s sort: {}", screen.sort.word());
-    let keys = ["q quit", "? help", held, &sort, "f formation", "↑ ↓ PgUp PgDn End events"];
+    let keys = ["q quit", "? help", held, &sort, "f cluster", "↑ ↓ PgUp PgDn End events"];
     let mut line = String::new();
     for key in keys {
         let gap = if line.is_empty() { "" } else { "  " };

@@ -11,7 +11,7 @@ pub const HELP: [(&str, &str); 8] = [
     ("q  Esc  Ctrl-C", "quit"),
     ("p  Space", "pause the screen"),
     ("s", "sort the nodes"),
-    ("f", "next formation"),
+    ("f", "next cluster"),
     ("↑ ↓  k j", "events, one by one"),
     ("PgUp PgDn", "events, ten by ten"),
     ("End", "the newest event"),

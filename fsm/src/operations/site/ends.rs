@@ -23,7 +23,7 @@ fn withdraw(next: &mut GroupRecord, kind: OperationKind) -> Withdrawal {
         }
         // If the declaration arrives nevertheless, the next attempt repeats it.
         next.site = None;
-        return Withdrawal::Leaves("the group has no site");
+        return Withdrawal::Leaves("the cluster has no site");
     }
     let Some(cluster) = next.standby_cluster_mut() else { return Withdrawal::Election };
     if kind == OperationKind::SwitchSite {

@@ -26,17 +26,17 @@ pub(crate) const FOLLOWING: OperationFamily =
 fn withdraw_upgrade(next: &mut GroupRecord, _: OperationKind) -> Withdrawal {
     if next.versions.at(UpgradeStage::Decided).is_some() {
         return Withdrawal::TooLate(
-            "the group has the new version; `pgtandem upgrade rollback` returns to the old one",
+            "the cluster has the new version; `pgtandem upgrade rollback` returns to the old one",
         );
     }
-    Withdrawal::Leaves("the group keeps its version")
+    Withdrawal::Leaves("the cluster keeps its version")
 }
 
 fn withdraw_rollback(next: &mut GroupRecord, _: OperationKind) -> Withdrawal {
     if next.versions.upgrade.is_none() {
         return Withdrawal::TooLate("a node with the old version is elected");
     }
-    Withdrawal::Leaves("the group keeps the new version")
+    Withdrawal::Leaves("the cluster keeps the new version")
 }
 
 /// An upgrade is complete like a switchover.

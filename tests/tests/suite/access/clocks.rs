@@ -75,7 +75,7 @@ async fn a_monitor_starts_before_its_clock_is_set() -> Result<()> {
 async fn the_end_of_the_authority_is_announced() -> Result<()> {
     let cluster = TestCluster::builder().nodes(1).with_clocks().start().await?;
     cluster.monitor().clock()?.set(3550 * 24 * HOUR)?;
-    crate::data::set_back::warns(cluster.monitor(), "the certificate authority ends on").await?;
+    crate::data::set_back::warns(cluster.monitor(), "the CA ends on").await?;
     let end = cluster.monitor().metrics().await?.sum("authority_end_timestamp_seconds", "");
     let days =
         (end.unwrap_or_default() - std::time::UNIX_EPOCH.elapsed()?.as_secs_f64()) / 86_400.0;

@@ -98,7 +98,7 @@ async fn an_operator_logs_in() -> Result<()> {
     let (code, said) = pgtandem(&["logout"]).await?;
     ensure!(code == Some(0), "{said}");
     let (code, said) = pgtandem(&["--monitor", &url, "status"]).await?;
-    ensure!(code == Some(4) && said.contains("authority"), "{said}");
+    ensure!(code == Some(4) && said.contains("CA that"), "{said}");
     // Root on the monitor's host needs no token, also beside a keeper.
     let state_dir = cluster.node("node1")?.state_dir();
     let (file, data_dir) = (home.join("monitor.toml"), cluster.monitor().data_dir());

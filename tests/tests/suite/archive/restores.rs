@@ -170,8 +170,8 @@ async fn a_new_group_does_not_write_to_the_archive_of_its_source() -> Result<()>
     let primary = copy.primary().await?;
     ensure!(primary.sql().await?.value::<String>("show work_mem", &[]).await? == "7MB");
     let names = fill(primary, 1).await?;
-    warns(copy.monitor(), "belongs to another group").await?;
-    fails(&copy, &["backup", "now"], "belongs to another group").await?;
+    warns(copy.monitor(), "belongs to another cluster").await?;
+    fails(&copy, &["backup", "now"], "belongs to another cluster").await?;
     ensure!(repository.files()? == before);
 
     source.primary().await?.stop_keeper().await?;

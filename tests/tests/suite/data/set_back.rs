@@ -165,7 +165,7 @@ async fn an_empty_monitor_warns_and_is_rebuilt_with_https() -> Result<()> {
     let calm = cluster.calm().await?;
     monitor.lose()?;
     monitor.start()?;
-    warns(monitor, "of another authority keep calling").await?;
+    warns(monitor, "of another CA keep calling").await?;
 
     monitor.lose()?;
     monitor.start_adopting()?;

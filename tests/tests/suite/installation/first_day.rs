@@ -41,7 +41,7 @@ async fn an_application_logs_in_over_verified_tls() -> Result<()> {
 
     let switched = cluster.pgtandem_as_text(&["switchover"]).await?;
     ensure!(
-        switched.stdout.contains("(formation default)") && switched.stderr.lines().count() < 12,
+        switched.stdout.contains("(cluster default)") && switched.stderr.lines().count() < 12,
         "{switched:?}"
     );
     cluster.settled().await?;

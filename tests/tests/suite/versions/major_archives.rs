@@ -55,7 +55,7 @@ async fn restores_from_before_and_after() -> Result<()> {
     cluster.backed_up().await?;
     let after = rows_and_time(&cluster, 21).await?;
     write(&cluster, 31).await?;
-    fails(&cluster, &["restore", "--to-time", &before, "--yes"], "only a new formation").await?;
+    fails(&cluster, &["restore", "--to-time", &before, "--yes"], "only a new cluster").await?;
     restore_to(&cluster, &after).await?;
     have_rows(&cluster, 30).await?;
     cluster.perform(&["backup", "verify"]).await?;
