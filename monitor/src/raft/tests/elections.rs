@@ -445,10 +445,13 @@ async fn a_leader_that_could_not_be_used_lets_the_others_try_first() {
     cluster.world.lock().narrow = [first, second, third].into();
     sleep(Duration::from_secs(10)).await;
     cluster.crash(third);
+    // A proposal that lacks only its answer would keep the leader from writing a further entry.
+    let commits = || cluster.ledger.lock().unwrap().acknowledged.len();
+    let before = commits();
+    cluster.until("a commit", || commits() > before).await;
     cluster.isolate(first);
     let last = |id| cluster.world.lock().monitors[&id].with_state(|state| state.last);
-    sleep(STEP * 4).await;
-    assert!(last(first) > last(second));
+    cluster.until("an entry that only the leader has", || last(first) > last(second)).await;
     cluster.crash(first);
     sleep(STEP).await;
     cluster.world.lock().cut.clear();
